@@ -24,6 +24,7 @@ from quorate.outbox.consumer.event import Event, from_message
 from quorate.outbox.consumer.processor import HandlerError, Processor, describe
 from quorate.outbox.consumer.replays import Replays
 from quorate.outbox.consumer.subscription import Partition, Subscription, checked_settings, partition_of
+from quorate.outbox.consumer.transactions import Transactions
 from quorate.outbox.dialects import checked_name
 from quorate.outbox.inbox import RETENTION, Expiry
 from quorate.runtime.coroutines import run_blocking
@@ -69,6 +70,7 @@ class _Loop:
         attempts: int | None = 3,
         retry_pause: float = 0.5,
         retention: timedelta = RETENTION,
+        coordinator: Any = None,
     ) -> None:
         if isinstance(topics, str) or not topics or not all(map(_TOPIC.fullmatch, topics)):
             raise ValueError(f"topics is {topics!r}, expected a list of topic names")
@@ -79,7 +81,8 @@ class _Loop:
         self._group, self._topics = checked_name("group", group), list(topics)
         self._attempts, self._first_pause = attempts, round(retry_pause * SECOND)
         self._settings = checked_settings(kafka, group)
-        self._processor = Processor(database, group, Expiry(group, retention), handler, self._is_async)
+        transactions = Transactions(database, self._is_async, coordinator)
+        self._processor = Processor(transactions, group, Expiry(group, retention), handler, self._is_async)
         # Keep the failure counts across rebalances. Otherwise a handler that exceeds max.poll.interval.ms would be
         # retried forever.
         self._deliveries: dict[Partition, _Delivery] = {}
@@ -217,6 +220,8 @@ class Consumer(_Loop):
             counts only if the database then commits a write on a fresh connection.
         retry_pause: The seconds before the first retry. The pause doubles, up to 30 seconds.
         retention: How long the inbox keeps an id.
+        coordinator: A started ``transactions.sync.Coordinator``, to handle each event in a two-phase commit. The
+            handler then gets the transaction, and ``database`` is the name of the participant with the inbox.
 
     Raises:
         TypeError: The database or the handler has an unsupported type.
@@ -282,6 +287,7 @@ class AsyncConsumer(_Loop):
         attempts: The number of handler failures after which an event becomes a dead letter, or None for no limit.
         retry_pause: The seconds before the first retry.
         retention: How long the inbox keeps an id.
+        coordinator: A started ``transactions.Coordinator``, as for ``Consumer``.
 
     Examples:
         >>> async def restock(database, event):

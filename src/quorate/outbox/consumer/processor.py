@@ -64,8 +64,10 @@ class Processor:
     Its methods raise TypeError or UsageError if the consumer is set up wrongly. Any other error means "try again".
     """
 
-    def __init__(self, database: Any, group: str, expiry: Expiry, handler: Callable[..., Any], is_async: bool) -> None:
-        self._transactions = Transactions(database, is_async)
+    def __init__(
+        self, transactions: Transactions, group: str, expiry: Expiry, handler: Callable[..., Any], is_async: bool
+    ) -> None:
+        self._transactions = transactions
         self._group, self._expiry, self._handler, self._is_async = group, expiry, handler, is_async
         self._unblocked: dict[tuple[str, int], int] = {}
         """For each partition, the offset of an event that is known to have no dead letter before it."""

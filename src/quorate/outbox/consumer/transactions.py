@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.outbox.database import parse_database
-from quorate.outbox.dialects import POSTGRESQL, Dialect
+from quorate.outbox.dialects import POSTGRESQL, Dialect, checked_name
 from quorate.runtime.coroutines import enter, resolved
 from quorate.sql import drivers
 from quorate.sql.adapter import Adapter, Stage
@@ -38,18 +38,22 @@ class Transaction(NamedTuple):
 
     adapter: Adapter
     lend: Callable[[], AbstractAsyncContextManager[Any]]
-    """Provides the connection or session for one call of the handler."""
+    """Provides the connection, session or distributed transaction for one call of the handler."""
 
 
 class Transactions:
     """The source of one consumer's transactions. Raises TypeError or UsageError if ``database`` is unsuitable."""
 
-    def __init__(self, database: Any, is_async: bool) -> None:
+    def __init__(self, database: Any, is_async: bool, coordinator: Any = None) -> None:
         self._is_async = is_async
         self._adapter: Adapter | None = None
         self._setup: Sequence[Any] = ()
         self.begin: Callable[[], AbstractAsyncContextManager[Transaction]]
-        if isinstance(database, str):
+        if coordinator is not None:
+            if "quorate.Coordinator" not in class_names(coordinator) or hasattr(coordinator, "__aenter__") != is_async:
+                raise TypeError("coordinator is invalid, expected a Coordinator that uses asyncio if the consumer does")
+            self.begin = partial(_in_two_phase_commit, coordinator, checked_name("database", database))
+        elif isinstance(database, str):
             parsed = parse_database(database)
             self._setup = parsed.setup
             self.begin = partial(self._on_own_connection, _for_handler(parsed.driver_call, parsed.dialect, is_async))
@@ -149,6 +153,15 @@ def _for_handler(connect: "partial[Any]", dialect: Dialect, is_async: bool) -> C
         password=parsed.password.decode("latin-1"),  # aiomysql encodes the password as Latin-1.
         ssl=parsed.ctx if connect.keywords.get("ssl_ca") else None,
     )
+
+
+@asynccontextmanager
+async def _in_two_phase_commit(coordinator: Any, participant: str) -> AsyncIterator[Transaction]:
+    """Make the inbox's database a branch of a distributed transaction, in which the handler can enlist others."""
+    async with AsyncExitStack() as stack:
+        transaction = await enter(stack, coordinator.transaction())
+        adapter = drivers.adapt(await resolved(transaction.enlist(participant)))
+        yield Transaction(adapter, lambda: nullcontext(transaction))
 
 
 def _engine_of(sessions: Any) -> Any:

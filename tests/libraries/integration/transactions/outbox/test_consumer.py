@@ -9,7 +9,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import AsyncExitStack, ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import groupby
@@ -34,14 +34,15 @@ from tests.support.databases import XaServer
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate import optimistic, outbox
+from quorate import optimistic, outbox, transactions
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.outbox.consumer import dead_letters, loop, replays
 from quorate.outbox.consumer.processor import HandlerError, Processor
 from quorate.outbox.consumer.transactions import Transactions
 from quorate.outbox.inbox import RETENTION, Expiry
-from quorate.runtime.coroutines import resolved
+from quorate.runtime.coroutines import enter, resolved, run_blocking
+from quorate.transactions import sync
 
 pytestmark = pytest.mark.filterwarnings("ignore:Duplicate entry")  # aiomysql reports each id that the inbox skips.
 
@@ -497,6 +498,45 @@ def test_the_handler_gets_the_headers_and_continues_the_trace(shop: Shop) -> Non
     assert seen[1] == ("created", [2], {**headers, "outbox.headers": "[]"}, 17)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("inbox", "is_async"), [("postgres", False), ("mysql", True)])
+def test_a_handler_writes_to_two_databases_in_one_commit(
+    shop: Shop, mysql: Database, monkeypatch: pytest.MonkeyPatch, inbox: str, is_async: bool
+) -> None:
+    monkeypatch.setattr(dead_letters, "RETRY_AFTER", 0)
+    failures: list[Exception] = [KeyError(), KeyError(), optimistic.ConflictError()]
+
+    async def handle(tx: Any, event: outbox.Event) -> None:
+        for name in "postgres", "mysql":
+            await apply(await resolved(tx.enlist(name)), event)
+        if failures:
+            raise failures.pop()
+        if name_of(event) == "b":
+            consumer.stop()
+
+    async def run() -> None:
+        async with AsyncExitStack() as stack:
+            await enter(stack, coordinator)
+            await resolved(consumer.run())
+
+    second = (transactions.MariaDB if mysql.dialect == "mariadb" else transactions.MySQL)("mysql", mysql.url)
+    databases = transactions.Postgres("postgres", shop.url), [second]
+    coordinator = (transactions.Coordinator if is_async else sync.Coordinator)(*databases, space=shop.topic[:8])
+    create: Any = outbox.AsyncConsumer if is_async else outbox.Consumer
+    handler = handle if is_async else lambda tx, event: run_blocking(handle(tx, event))
+    options = {"group": shop.topic, "topics": [shop.topic], "attempts": 1, "coordinator": coordinator}
+    consumer = create(inbox, FAST | shop.settings, handler=handler, **options)
+    mysql.run("create table effects (id serial primary key, name varchar(50))")
+    try:
+        shop.send("a", "a", key="k", headers={"id": str(uuid4())})
+        shop.send("b", key="k")
+        asyncio.run(run()) if is_async else run_blocking(run())
+        assert shop.effects() == mysql.run("select name from effects order by id") == ["a", "b"]
+    finally:
+        mysql.run("drop table effects")
+        shop.database.run("delete from quorate.quorate_decisions")  # Other tests on this server count them.
+
+
 # ---- An outage of something that the handler calls
 
 
@@ -548,7 +588,9 @@ def test_a_dead_letter_that_another_instance_has_stored_holds_up_its_key(shop: S
     async def handle(connection: Any, event: outbox.Event) -> None:
         await apply(connection, event)
         if name_of(event) == "before":
-            other = Processor(shop.url, shop.topic, Expiry(shop.topic, RETENTION), handle, is_async=True)
+            other = Processor(
+                Transactions(shop.url, is_async=True), shop.topic, Expiry(shop.topic, RETENTION), handle, is_async=True
+            )
             failed = replace(event, id=held, offset=1)
             with ThreadPoolExecutor(1) as thread:
                 thread.submit(asyncio.run, store(other, failed)).result()
@@ -880,6 +922,7 @@ def test_a_mistake_that_shows_only_at_run_time_ends_the_consumer(shop: Shop) -> 
         ({"handler": lambda _: None}, "handler is invalid"),
         ({"topics": "orders"}, "list of topic names"),
         ({"topics": ["^orders"]}, "list of topic names"),
+        ({"coordinator": object()}, "expected a Coordinator"),
         ({"attempts": 0}, "at least 1"),
         ({"retry_pause": 0}, "retry_pause"),
         ({"kafka": ""}, "Kafka's address"),
