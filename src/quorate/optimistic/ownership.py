@@ -56,13 +56,17 @@ async def joins_transaction(adapter: Adapter, name: object) -> bool:
         if is_managed(connection) or _is_in_begin_block(connection):
             return True
         remedy = "pass the engine or the session maker"
+    elif "django.BaseDatabaseWrapper" in class_names(connection):
+        if connection.in_atomic_block or connection.get_autocommit():
+            return bool(connection.in_atomic_block)
+        remedy = "turn Django's autocommit on"
     elif is_managed(connection) or await _begins_only_on_request(adapter):
         return await adapter.in_transaction()
     elif getattr(connection, "_num_transactions", 0):  # psycopg counts the blocks of ``connection.transaction()``.
         return True
     else:
-        setting = "isolation_level=None" if adapter.vendor == "sqlite" else "autocommit=True"
-        remedy = f"use a connection with {setting}"
+        is_old_sqlite = adapter.vendor == "sqlite" and not hasattr(connection, "autocommit")
+        remedy = f"use a connection with {'isolation_level=None' if is_old_sqlite else 'autocommit=True'}"
     raise UsageError(
         f"it is not clear who commits the write to {name}, because its {type(connection).__name__} is not in a "
         f"declared transaction; write inside `with optimistic.transaction(...)`, or {remedy} to commit at once"
@@ -85,19 +89,20 @@ def _is_in_begin_block(connection: Any) -> bool:
         return False
     if hasattr(transaction, "origin"):
         return bool(transaction.origin.name == "BEGIN")
-    # A connection does not say why its transaction began. It only remembers the ``with`` block.
-    return getattr(blocking, "_trans_context_manager", None) is not None
+    # A connection's transaction does not say why it began. It only remembers its ``with`` block.
+    return getattr(transaction, "_trans_subject", None) is not None
 
 
 async def _begins_only_on_request(adapter: Adapter) -> bool:
     """Return whether no statement, but only the application, decides if a transaction is open."""
     connection = adapter.connection
     names = class_names(connection)
-    if "django.BaseDatabaseWrapper" in names or any(name.startswith("asyncpg.") for name in names):
+    if any(name.startswith("asyncpg.") for name in names):
         return True
     if adapter.vendor == "sqlite":
-        # With autocommit=False, which is new in Python 3.12, a transaction is always open.
-        return isinstance(getattr(connection, "autocommit", None), bool) or connection.isolation_level is None
+        # The attribute autocommit is new in Python 3.12. If it is True or False, isolation_level has no effect.
+        autocommit = getattr(connection, "autocommit", None)
+        return autocommit if isinstance(autocommit, bool) else connection.isolation_level is None
     if adapter.vendor == "mysql":
         return bool(connection.get_autocommit())
     if "psycopg2.connection" in names and connection.autocommit:

@@ -52,6 +52,10 @@ def check_row() -> None:
     assert committed == [5, 4]
     with pytest.raises(optimistic.AfterCommitError):
         optimistic.retry(optimistic.update)(row, lambda _: transaction.on_commit(deadlock) or {})
+    transaction.set_autocommit(False)
+    with pytest.raises(UsageError, match="not in a declared transaction"):
+        optimistic.update(row, sell)
+    transaction.set_autocommit(True)
 
 
 def check_savepoints() -> None:

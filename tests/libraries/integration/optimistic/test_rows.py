@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from contextvars import Context
 from pathlib import Path
 from types import NoneType
@@ -450,6 +450,21 @@ def test_a_transaction_that_was_not_declared_is_refused_with_or_without_an_earli
         shop.add_event()
     shop.wait(shop.connection.commit())
     assert shop.state() == (10, 1, 2)
+
+
+@clients("sqlite-core")
+def test_a_savepoint_or_a_transaction_that_is_always_open_declares_nothing(shop: Shop) -> None:
+    class AlwaysOpen(sqlite3.Connection):
+        """Like ``autocommit=False``, which Python 3.11 lacks."""
+
+        autocommit = False
+
+    with closing(sqlite3.connect(str(shop.rival.url.database), factory=AlwaysOpen)) as manual:
+        manual.execute("begin")
+        with shop.connection.begin_nested():
+            for connection in manual, shop.connection:
+                with pytest.raises(UsageError, match="not in a declared transaction"):
+                    optimistic.update(optimistic.Row(connection, "stock", {"id": 1}), sell)
 
 
 @clients(*(name for name in POSTGRESQL if name != "postgresql-psycopg2"))
