@@ -33,14 +33,15 @@ class WatchedAttempt(Attempt):
 
     Attributes:
         orm_writes: The writes, by a key that the ORM's module chooses.
-        safe_instances: In a repetition, the ``id`` of each Django instance that no earlier attempt can have changed.
-            None in a first attempt.
+        reset_instances: In a repetition, the Django instances among the arguments. None in a first attempt.
+        safe_instances: The ``id`` of each Django instance that a repetition may save.
     """
 
-    def __init__(self, seconds_left: Callable[[], float | None], safe_instances: set[int] | None = None) -> None:
+    def __init__(self, seconds_left: Callable[[], float | None], reset_instances: list[Any] | None = None) -> None:
         super().__init__(seconds_left)
         self.orm_writes: dict[object, OrmWrite] = {}
-        self.safe_instances = safe_instances
+        self.reset_instances = reset_instances
+        self.safe_instances = {id(instance) for instance in reset_instances or () if instance._state.adding}
         self.is_running = False
         self._enclosing: list[WatchedAttempt] = []
 

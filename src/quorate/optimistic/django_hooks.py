@@ -1,8 +1,9 @@
 """Tells the running attempts what Django writes, and keeps a failed attempt's instances out of the next one.
 
 A rollback does not reset a Django instance, so a repetition would apply its change to the instance a second time.
-Instances that are arguments of the retried function are therefore reset. Any other instance that is older than the
-repetition cannot be reset, because its earlier state is unknown, so saving it is refused.
+Instances that are arguments of the retried function are therefore reset. That state may be what the conflict was about,
+so they can be saved only after their row is loaded again. Any other instance that is older than the repetition cannot
+be reset, because its earlier state is unknown, so saving it is refused.
 
 Importing the module connects its signal handlers.
 """
@@ -102,18 +103,22 @@ def _execute(execute: Callable[..., Any], statement: Any, parameters: Any, many:
     return result
 
 
-def _on_init(instance: object, **_: object) -> None:
+def _on_init(instance: Any, **_: object) -> None:
     for attempt in running_attempts():
-        if attempt.safe_instances is not None:
+        if attempt.reset_instances is not None:
             attempt.safe_instances.add(id(instance))
+            # ``refresh_from_db`` has no signal, but it loads a second instance of the same row.
+            for argument in attempt.reset_instances:
+                if type(argument) is type(instance) and argument.pk == instance.pk:
+                    attempt.safe_instances.add(id(argument))
 
 
 def _before_save(instance: object, **_: object) -> None:
     for attempt in running_attempts():
-        if attempt.safe_instances is not None and id(instance) not in attempt.safe_instances:
+        if attempt.reset_instances is not None and id(instance) not in attempt.safe_instances:
             raise UsageError(
-                f"the {type(instance).__name__} is not saved, because an attempt that was rolled back may have changed "
-                "it; load it inside the function that is retried"
+                f"the {type(instance).__name__} is not saved, because it is older than the conflict that ended the "
+                "last attempt; load it inside the function that is retried"
             )
 
 

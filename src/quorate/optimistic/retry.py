@@ -245,7 +245,7 @@ class Retry:
                 return WatchedAttempt(seconds_left)
             for saved in saved_instances:
                 saved.restore()
-            return WatchedAttempt(seconds_left, {id(saved.instance) for saved in saved_instances})
+            return WatchedAttempt(seconds_left, [saved.instance for saved in saved_instances])
 
         return new_record
 

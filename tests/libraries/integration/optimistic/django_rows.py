@@ -145,14 +145,23 @@ def check_instances() -> None:
         return Wallet.objects.values_list("balance", "history").get(pk=wallet.pk)
 
     for fails_after_save in False, True:
-        for refreshes in False, True:
-            wallet, conflicts = Wallet.objects.create(), [optimistic.ConflictError()]
-            optimistic.retry(pay)(wallet, fails_after_save=fails_after_save, refreshes=refreshes)
-            assert stored() == (90, ["paid"])
+        wallet, conflicts = Wallet(), [optimistic.ConflictError()]
+        optimistic.retry(pay)(wallet, fails_after_save=fails_after_save)
+        assert stored() == (90, ["paid"])
+
+        wallet, conflicts = Wallet.objects.create(), [optimistic.ConflictError()]
+        with_deposit = optimistic.retry(on_conflict=lambda *_: Wallet.objects.update(balance=600))
+        with pytest.raises(UsageError, match="load it inside"):
+            with_deposit(pay)(wallet, fails_after_save=fails_after_save)
+        assert stored() == (600, [])
+
+        wallet, conflicts = Wallet.objects.create(), [optimistic.ConflictError()]
+        with_deposit(pay)(wallet, fails_after_save=fails_after_save, refreshes=True)
+        assert stored() == (590, ["paid"])
         conflicts.append(optimistic.ConflictError())
         with pytest.raises(UsageError, match="load it inside"):
             optimistic.retry(partial(pay, wallet))(fails_after_save=fails_after_save)
-        assert stored() == (90, ["paid"])
+        assert stored() == (590, ["paid"])
 
 
 def check_the_guide() -> None:
