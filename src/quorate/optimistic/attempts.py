@@ -59,7 +59,12 @@ class WatchedAttempt(Attempt):
 
     @property
     def committed(self) -> str:
-        return super().committed or next((str(write) for write in self.orm_writes.values() if write.remains()), "")
+        return self.committed_beside("")
+
+    def committed_beside(self, ignored: str) -> str:
+        """Like ``committed``, but without the write that has this name."""
+        writes = [*self._writes, *((write, write.remains) for write in self.orm_writes.values())]
+        return next((str(name) for name, remains in writes if remains() and str(name) != ignored), "")
 
 
 _attempts: Final[ContextVar[tuple[WatchedAttempt, ...]]] = ContextVar("quorate_attempts", default=())

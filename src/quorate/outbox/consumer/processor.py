@@ -88,10 +88,12 @@ class Processor:
         After a normal return, the event's offset may be committed.
         """
         has_called_handler = is_applied = False
+        own_commit = ""
 
         async def attempt() -> None:
-            nonlocal has_called_handler, is_applied
+            nonlocal has_called_handler, is_applied, own_commit
             async with self._transactions.begin() as transaction:
+                own_commit = record.committed  # So far, this can only be the consumer's two-phase commit.
                 adapter = transaction.adapter
                 with declaring(adapter.connection):
                     claim = claim_of(adapter, self._group, event, replayed_id)
@@ -109,7 +111,9 @@ class Processor:
         except _HandlerKindError:
             raise
         except Exception as error:
-            failure = HandlerError(error, record.committed)
+            # The inbox's row shares the outcome of a transaction in doubt, so the next attempt finds it out.
+            is_in_doubt = "quorate.InDoubtError" in class_names(error)
+            failure = HandlerError(error, record.committed_beside(own_commit if is_in_doubt else ""))
             if not failure.is_final:
                 if not has_called_handler:
                     raise

@@ -498,6 +498,10 @@ def test_the_handler_gets_the_headers_and_continues_the_trace(shop: Shop) -> Non
     assert seen[1] == ("created", [2], {**headers, "outbox.headers": "[]"}, 17)
 
 
+def second_participant(mysql: Database) -> Any:
+    return (transactions.MariaDB if mysql.dialect == "mariadb" else transactions.MySQL)("mysql", mysql.url)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("inbox", "is_async"), [("postgres", False), ("mysql", True)])
 def test_a_handler_writes_to_two_databases_in_one_commit(
@@ -519,8 +523,7 @@ def test_a_handler_writes_to_two_databases_in_one_commit(
             await enter(stack, coordinator)
             await resolved(consumer.run())
 
-    second = (transactions.MariaDB if mysql.dialect == "mariadb" else transactions.MySQL)("mysql", mysql.url)
-    databases = transactions.Postgres("postgres", shop.url), [second]
+    databases = transactions.Postgres("postgres", shop.url), [second_participant(mysql)]
     coordinator = (transactions.Coordinator if is_async else sync.Coordinator)(*databases, space=shop.topic[:8])
     create: Any = outbox.AsyncConsumer if is_async else outbox.Consumer
     handler = handle if is_async else lambda tx, event: run_blocking(handle(tx, event))
@@ -535,6 +538,40 @@ def test_a_handler_writes_to_two_databases_in_one_commit(
     finally:
         mysql.run("drop table effects")
         shop.database.run("delete from quorate.quorate_decisions")  # Other tests on this server count them.
+
+
+@pytest.mark.slow
+def test_an_event_whose_two_phase_commit_was_in_doubt_is_retried(shop: Shop, mysql: Database) -> None:
+    def handle(tx: Any, event: outbox.Event) -> None:
+        for name in "postgres", "mysql":
+            run_blocking(apply(tx.enlist(name), event))
+
+    databases = transactions.Postgres("postgres", shop.url), [second_participant(mysql)]
+    mysql.run("create table effects (id serial primary key, name varchar(50))")
+    shop.send("a", "b", key="k")
+    coordinator = sync.Coordinator(*databases, space=shop.topic[:8], timeout=1, sweep_every=0.2)
+    with coordinator, ThreadPoolExecutor(1) as thread:
+        shop.database.run(
+            "create function cut() returns trigger language plpgsql "
+            "as $$begin perform pg_terminate_backend(pg_backend_pid()); return null; end$$",
+            "create constraint trigger cut after insert on quorate.quorate_decisions initially deferred "
+            "for each row execute function cut()",
+        )
+        options: Any = {"group": shop.topic, "topics": [shop.topic], "coordinator": coordinator}
+        consumer = outbox.Consumer("postgres", FAST | shop.settings, handler=handle, **options)
+        running = thread.submit(consumer.run)
+        try:
+            until(lambda: "InDoubtError" in consumer.error or shop.dead_letters())
+            shop.database.run("drop function cut cascade")
+            assert not shop.dead_letters()
+            until(lambda: shop.effects() == mysql.run("select name from effects order by id") == ["a", "b"])
+        finally:
+            consumer.stop()
+            running.result()
+            shop.database.run("drop function if exists cut cascade")
+            until(lambda: not mysql.run("xa recover"))
+            mysql.run("drop table effects")
+    shop.database.run("delete from quorate.quorate_decisions")
 
 
 # ---- An outage of something that the handler calls
