@@ -1,6 +1,7 @@
 """Retries the dead letters, one at a time, between the consumer's other work."""
 
 import time
+from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
 
@@ -26,7 +27,7 @@ class Replays:
     def __init__(self, processor: Processor, topics: Sequence[str]) -> None:
         self._processor, self._topics = processor, topics
         self.due_at = self.count = self._scan_at = 0
-        self._ids: dict[str, None] = {}
+        self._ids: OrderedDict[str, None] = OrderedDict()
         """The dead letters to replay, in order. Each is the first of its key."""
         self._unstored: tuple[Event, HandlerError, str] | None = None
         """A failure that the table does not show yet. Until it does, a handler that has committed could be repeated."""
@@ -68,3 +69,5 @@ class Replays:
         async with self._processor.dead_letters() as letters:
             if following := await letters.first_of_key(event):
                 self._ids[following] = None
+                # At the end, each event of this key would wait for a retry of every key that still fails.
+                self._ids.move_to_end(following, last=False)

@@ -619,6 +619,25 @@ def test_a_key_keeps_its_order_while_other_keys_go_on(shop: Shop, monkeypatch: p
 
 
 @pytest.mark.slow
+def test_a_key_that_has_recovered_does_not_wait_for_the_keys_that_still_fail(shop: Shop) -> None:
+    calls: list[str] = []
+    failing = {"a0", "b0"}
+
+    async def handle(_: Any, event: outbox.Event) -> None:
+        calls.append(name_of(event))
+        assert name_of(event) not in failing
+
+    shop.send("a0", "a1", "a2", key="a")
+    shop.send("b0", key="b")
+    with shop.consuming(handle, attempts=1):
+        until(lambda: len(shop.dead_letters()) == 4)
+        failing.remove("a0")
+        shop.database.run("update quorate_dead_letters set failed_at = failed_at - interval '1 day'")
+        until(lambda: len(calls) == 6)
+    assert calls == ["a0", "b0", "a0", "a1", "a2", "b0"]
+
+
+@pytest.mark.slow
 def test_a_dead_letter_that_another_instance_has_stored_holds_up_its_key(shop: Shop) -> None:
     """The other instance has lost the partition while its handler was running."""
 
