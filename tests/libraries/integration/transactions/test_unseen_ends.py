@@ -6,6 +6,7 @@ Such a branch is reported as rolled back only if something rules a commit out.
 import asyncio
 import contextlib
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import asyncpg
@@ -260,11 +261,11 @@ def test_write_after_a_rollback_and_close_is_not_an_abort(bank: Bank, coordinato
     assert debited(bank) == 7
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_reconnect_and_close_of_mysqlclient_is_not_an_abort(bank: Bank, coordinator: Coordinator) -> None:
     own = pytest.importorskip("MySQLdb").connect(**bank.mariadb.parameters, autocommit=True)
     tx = coordinator.transaction()
-    with tx.enlist(own):
+    with closing(tx.enlist(own)):
         bank.my_run(f"kill {own.thread_id()}")
         own.ping(True)
         own.cursor().execute(CREDIT)
