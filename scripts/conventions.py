@@ -28,7 +28,7 @@ POSSESSIVE_GROUP = re.compile(r"\)[*+?]\+")
 """Python before 3.11.5, such as Debian 12's, matches these wrongly (gh-106052). Atomic groups work."""
 COMPONENT = re.compile(r"(servers|clients)/\w+|cluster/(compose|inspection|uniform)|\w+")
 """Matches the start of a path in the package or in the laboratory. Class names are unique within a component."""
-CORE = re.compile(r"common|servers/(?!node)\w+|clients/(zookeeper|sentinel)")
+CORE = re.compile(r"common|servers/\w+|clients/(zookeeper|sentinel)")
 """Matches the components that do no I/O."""
 TRANSACTION_FRONT_ENDS = ("aio.py", "sync.py", "coordinator.py", "engine.py", "local.py")
 TWIN_MODULES = ("aio.py", "blocking.py", "sync.py")

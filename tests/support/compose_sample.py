@@ -52,7 +52,7 @@ def check(name: str, folder: Path) -> None:
             return
         if "flaw" in case:
             wait_until(
-                lambda: "quorate.servers.node.kafka.process: ready" in broker.process.output(),
+                lambda: "quorate.node.kafka.process: ready" in broker.process.output(),
                 TIMEOUT_S,
                 "the broker serves",
             )

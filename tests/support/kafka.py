@@ -64,9 +64,9 @@ def format_file(file: Path, *, joins: bool = False, cluster_id: str = CLUSTER_ID
 
     Formatted directories decide the cluster id.
     """
+    from quorate.node.kafka import directories
+    from quorate.node.maintenance.format_kafka import load
     from quorate.servers.kafka.storage_format import FormatPlan
-    from quorate.servers.node.kafka import directories
-    from quorate.servers.node.maintenance.format_kafka import load
 
     config = load(str(file))
     plan = FormatPlan(directories.survey(config).cluster_id or cluster_id, joins)

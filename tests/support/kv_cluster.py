@@ -21,8 +21,8 @@ from tests.support.processes import free_ports, wait_until
 from quorate.clients.kv.aio import Client as AsyncClient
 from quorate.clients.kv.errors import KvError
 from quorate.clients.kv.sync import Client
+from quorate.node.store import config, directory
 from quorate.servers.kv.protocol import coordinator_auth, wire
-from quorate.servers.node.store import config, directory
 
 KEY = "0123456789abcdef" * 4
 """The cluster key. Each member has its own copy in a file."""

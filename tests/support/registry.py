@@ -9,6 +9,9 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
 from quorate.common.net.backlog import Backlog
+from quorate.node.consul.registry import RegistryComponent
+from quorate.node.store.config import KvConfig
+from quorate.node.store.process import StoreComponent
 from quorate.runtime.disk.memory_disk import MemoryVolume
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.servers.consensus.paxos.members import Members, PaxosMember
@@ -17,9 +20,6 @@ from quorate.servers.consul.config.model import AgentConfig, ZooKeeperConfig
 from quorate.servers.eureka.server import EurekaServer
 from quorate.servers.eureka.settings import EurekaSettings
 from quorate.servers.kv.protocol.wire import ADDRESS_NAMES
-from quorate.servers.node.consul.registry import RegistryComponent
-from quorate.servers.node.store.config import KvConfig
-from quorate.servers.node.store.process import StoreComponent
 from quorate.servers.registry.registry import Registry
 
 _ELECTION_TIMEOUT_MS = 10_000

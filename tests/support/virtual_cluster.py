@@ -21,10 +21,10 @@ from quorate.common.names import no_dns
 from quorate.common.net.backlog import Backlog
 from quorate.common.net.http.message import Pending, Request, Response
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.node.consul.server import ServerComponent
 from quorate.runtime.disk.file_disk import SyncStatistics
 from quorate.servers.consul import config as configuration
 from quorate.servers.consul.server.state import State
-from quorate.servers.node.consul.server import ServerComponent
 
 TOKEN = "4fbd9d59-2e6c-4b8e-9a55-0c7d5e1f2a3b"
 """The management token."""

@@ -21,7 +21,7 @@ from lab.simulation.sentinel.strict_invariants import StrictInvariants
 from lab.simulation.sentinel.trace_format import resp_formatters
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
-from quorate.servers.node.sentinel.state_file import StateFile
+from quorate.node.sentinel.state_file import StateFile
 from quorate.servers.sentinel.commands import dispatch
 from quorate.servers.sentinel.config.file import ConfigFile
 from quorate.servers.sentinel.monitor.agreement.group import Agreement

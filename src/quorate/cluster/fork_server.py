@@ -40,8 +40,8 @@ _UNLOCK_TIMEOUT: Final = 10 * SECOND
 _READ_BYTES: Final = 1 << 16
 _MODULES: Final = {
     "zookeeper": ("faults.protocols.zookeeper",),
-    "kv": ("faults.protocols.kv", "servers.node.store.directory"),
-    "kafka": ("faults.protocols.kafka", "servers.node.kafka.directories", "servers.node.maintenance.format_kafka"),
+    "kv": ("faults.protocols.kv", "node.store.directory"),
+    "kafka": ("faults.protocols.kafka", "node.kafka.directories", "node.maintenance.format_kafka"),
 }
 """The modules that a service needs in a test cluster, besides those of its server."""
 

@@ -28,12 +28,12 @@ SHARED_DESCRIPTORS: set[int] = set()
 _SERVERS = {
     SUPERVISOR: (),
     REDIS_PROXY: ("faults.injector", "faults.protocols.redis", "runtime.net.faults"),
-    "zookeeper": ("servers.node.zookeeper.process",),
-    "sentinel": ("servers.node.sentinel.process",),
-    "eureka": ("servers.node.eureka",),
-    "serve": ("servers.node.store.process",),
+    "zookeeper": ("node.zookeeper.process",),
+    "sentinel": ("node.sentinel.process",),
+    "eureka": ("node.eureka",),
+    "serve": ("node.store.process",),
     "consul": (
-        *(f"servers.node.consul.{name}" for name in ("process", "server", "log_output")),
+        *(f"node.consul.{name}" for name in ("process", "server", "log_output")),
         *(
             "servers.consul.config.definitions",
             "faults.protocols.consul",
@@ -42,7 +42,7 @@ _SERVERS = {
         ),
     ),
     "kafka": (
-        "servers.node.kafka.process",
+        "node.kafka.process",
         "servers.kafka.config.broker_table",
         "servers.kafka.config.topic_table",
         "servers.kafka.metrics.endpoint",

@@ -14,7 +14,7 @@ from quorate.cluster import discovery
 from quorate.cluster.control_client import ControlClient
 from quorate.cluster.services import SERVICES
 from quorate.errors import QuorateError
-from quorate.servers.node.maintenance import backup
+from quorate.node.maintenance import backup
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

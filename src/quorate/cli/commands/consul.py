@@ -62,7 +62,7 @@ def _agent(argv: Sequence[str]) -> int:
     logs.configure(config.log_level, None)
     restrict_umask()
     # Imported late, so that configuration errors are reported without loading the agent.
-    from quorate.servers.node.consul import log_output, process
+    from quorate.node.consul import log_output, process
 
     log_output.configure(config.log)
     for warning in config.warnings:

@@ -47,7 +47,7 @@ def run(arguments: argparse.Namespace) -> int:
     for warning in config.warnings:
         logging.getLogger(__name__).warning("%s", warning)
     # Imported late, so that configuration errors are reported without loading the server.
-    from quorate.servers.node import eureka
+    from quorate.node import eureka
 
     return eureka.run(config)
 

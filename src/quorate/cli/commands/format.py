@@ -42,12 +42,12 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _kafka(arguments: argparse.Namespace) -> str:
-    from quorate.servers.node.maintenance.format_kafka import format_kafka, load
+    from quorate.node.maintenance.format_kafka import format_kafka, load
 
     return format_kafka(load(arguments.config, arguments.override), arguments.cluster_id, joins=arguments.join)
 
 
 def _kv(arguments: argparse.Namespace) -> str:
-    from quorate.servers.node.maintenance.store_directory import format_member
+    from quorate.node.maintenance.store_directory import format_member
 
     return format_member(arguments.config, arguments.join)

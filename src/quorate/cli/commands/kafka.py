@@ -79,8 +79,8 @@ class _Source:
         else:
             self.settings = [*from_properties(properties.read(arguments.file), arguments.file), *overrides]
             if arguments.first_start:
+                from quorate.node.kafka import first_start
                 from quorate.servers.kafka.config import variables
-                from quorate.servers.node.kafka import first_start
 
                 first = first_start.read(arguments.first_start)
                 self.cluster_id, self.scram_users = first.cluster_id, first.scram_users
@@ -111,8 +111,8 @@ class _Source:
         image = self._image
         if image is None:
             return
+        from quorate.node.kafka import directories
         from quorate.servers.kafka.config.variables import DEFAULT_CLUSTER_ID
-        from quorate.servers.node.kafka import directories
 
         found = directories.survey(config)
         cluster_id = image.cluster_id or found.cluster_id or DEFAULT_CLUSTER_ID
@@ -143,7 +143,7 @@ def _run_with_zookeeper(
         ignored.add(settings.connect, "the broker chooses the cluster id, so the configured one has no effect")
     node_id = settings.generated_id if settings.broker_id is None else settings.broker_id
     config = source.build(settings.kraft_settings(node_id), ignored)
-    from quorate.servers.node.kafka import zookeeper_mode
+    from quorate.node.kafka import zookeeper_mode
 
     stored_id = zookeeper_mode.stored_id(config)
     if settings.broker_id is None and stored_id is not None:
@@ -162,7 +162,7 @@ def _restore_copied_folder(config: ServerConfig) -> None:
 
     if config.is_only_voter and os.path.exists(f"{config.metadata_dir}/{FOLDER}/{COPY}"):
         # Imported on demand, to keep start-up fast.
-        from quorate.servers.node.maintenance.restore_kafka import restore_copied_folder
+        from quorate.node.maintenance.restore_kafka import restore_copied_folder
 
         if summary := restore_copied_folder(config):
             logging.getLogger(__name__).warning("%s", summary)
@@ -179,11 +179,11 @@ def run(arguments: argparse.Namespace) -> int:
     _announce(arguments, config)
     # Imported late, so that configuration errors are reported without loading the server.
     if arguments.export:
-        from quorate.servers.node.kafka.export import export
+        from quorate.node.kafka.export import export
 
         sys.stdout.write(f"{export(config)}\n")
         return 0
-    from quorate.servers.node.kafka import process
+    from quorate.node.kafka import process
 
     try:
         source.format(config)

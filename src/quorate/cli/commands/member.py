@@ -114,7 +114,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _move(file: str) -> str:
-    from quorate.servers.node.maintenance.store_directory import move
+    from quorate.node.maintenance.store_directory import move
 
     return move(file)
 
@@ -122,10 +122,10 @@ def _move(file: str) -> str:
 def _force(file: str | None) -> str:
     names = os.environ if file is None else [each.key for each in from_properties(properties.read(file), file)]
     if any(name == "process.roles" or name.endswith("_PROCESS_ROLES") for name in names):
-        from quorate.servers.node.maintenance.forced_voters import force_controller
+        from quorate.node.maintenance.forced_voters import force_controller
 
         return force_controller(file)
-    from quorate.servers.node.maintenance.forced_members import force
+    from quorate.node.maintenance.forced_members import force
     from quorate.servers.zookeeper.config import environment
 
     return force(environment.load(file))

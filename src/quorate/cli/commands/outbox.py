@@ -116,7 +116,7 @@ def _relay(arguments: argparse.Namespace, backlog: Backlog, max_age: float) -> i
     interval = duration.seconds("--poll-interval", arguments.poll_interval)
     relay = Relay(arguments.database, kafka, send=send, topic_prefix=arguments.topic_prefix, poll_interval=interval)
     logs.configure(arguments.log_level, None)
-    from quorate.servers.node import outbox
+    from quorate.node import outbox
 
     return outbox.run(relay, backlog, max_age, None if arguments.http is None else split_host_port(arguments.http))
 

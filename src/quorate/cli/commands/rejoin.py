@@ -7,7 +7,7 @@ command on the nodes whose history you give up (decision 45).
 import argparse
 
 from quorate.cli import output
-from quorate.servers.node.maintenance import rejoin
+from quorate.node.maintenance import rejoin
 
 _KAFKA_FILE = "SERVER.PROPERTIES"
 

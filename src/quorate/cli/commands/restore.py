@@ -10,9 +10,9 @@ import argparse
 from typing import Final
 
 from quorate.cli import output
-from quorate.servers.node.maintenance import format_kafka
-from quorate.servers.node.maintenance.restore import restore
-from quorate.servers.node.maintenance.restore_kafka import restore_controller
+from quorate.node.maintenance import format_kafka
+from quorate.node.maintenance.restore import restore
+from quorate.node.maintenance.restore_kafka import restore_controller
 
 _RESTORES: Final = 50
 """The maximum number of restores of one backup. Each restore raises the znode versions, which have only 31 bits."""

@@ -51,7 +51,7 @@ def run(arguments: argparse.Namespace) -> int:
     for warning in config.warnings:
         log.warning("%s", warning)
     # Imported late, so that configuration errors are reported without loading the server.
-    from quorate.servers.node.sentinel import process
+    from quorate.node.sentinel import process
 
     with _PidFile(config):
         try:

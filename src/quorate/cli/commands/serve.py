@@ -3,8 +3,8 @@
 import argparse
 
 from quorate.cli import logs
+from quorate.node.store import config as node_config
 from quorate.runtime.disk.secret_files import serve_privately
-from quorate.servers.node.store import config as node_config
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -17,6 +17,6 @@ def run(arguments: argparse.Namespace) -> int:
     logs.configure(arguments.log_level, config.sid)
     serve_privately(arguments.file)
     # Imported late, so that configuration errors are reported without loading the server.
-    from quorate.servers.node.store import process
+    from quorate.node.store import process
 
     return process.run(config)

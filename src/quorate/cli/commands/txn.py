@@ -238,7 +238,7 @@ def _serve(config: Config, arguments: argparse.Namespace) -> int:
     logs.configure(arguments.log_level, None)
     warn_of_passwords(config.file)
     # Imported late, so that usage errors are reported without loading the server.
-    from quorate.servers.node.transactions import process
+    from quorate.node.transactions import process
 
     return process.run(config, None if arguments.http is None else split_host_port(arguments.http))
 

@@ -29,6 +29,6 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.file is None:
         log.info("configured by %s; the data is in %s", config.file, config.data_dir)
     # Imported late, so that configuration errors are reported without loading the server.
-    from quorate.servers.node.zookeeper import process
+    from quorate.node.zookeeper import process
 
     return process.run(config)

@@ -38,7 +38,7 @@ def _files(folder: DataFolder, service: str) -> list[str]:
 
 
 def _prepare_kv(file: str, files: Sequence[str]) -> None:
-    from quorate.servers.node.store import config, directory
+    from quorate.node.store import config, directory
 
     if directory.read(member := config.load(file)) is not None:
         directory.move(member)  # The ports and the advertised host can change with each start.
@@ -53,8 +53,8 @@ def _prepare_kv(file: str, files: Sequence[str]) -> None:
 def _prepare_kafka(file: str, files: Sequence[str]) -> None:
     if os.path.exists(os.path.join(os.path.dirname(file), "data", "meta.properties")):
         return
-    from quorate.servers.node.kafka import directories
-    from quorate.servers.node.maintenance import format_kafka
+    from quorate.node.kafka import directories
+    from quorate.node.maintenance import format_kafka
 
     configs = {each: format_kafka.load(each) for each in files}
     directories.format_member(configs[file], [*configs.values()], directories.new_cluster_id())

@@ -68,7 +68,7 @@ def _sentinel(path: str) -> None:
 
 
 def _kv(path: str) -> None:
-    from quorate.servers.node.store.config import load
+    from quorate.node.store.config import load
 
     load(path)
 

@@ -7,5 +7,5 @@
 ``server``
     Client connections, request handling, watches, expiry and cluster administration.
 
-The clients are in ``quorate.clients.kv``. ``quorate.servers.node.store.config`` describes the configuration file.
+The clients are in ``quorate.clients.kv``. ``quorate.node.store.config`` describes the configuration file.
 """

@@ -304,7 +304,7 @@ def test_the_agent_applies_the_size_limits(agents: Agents) -> None:
 
 
 def test_a_client_imports_no_server_code() -> None:
-    program = "import sys, quorate.cli.commands.consul, quorate.servers.node.consul.process; print(*sys.modules)"
+    program = "import sys, quorate.cli.commands.consul, quorate.node.consul.process; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=TIMEOUT_S).split()
     servers = ["zookeeper", "kv", "kafka", "eureka", "consensus.zab", "consensus.paxos.host"]
     servers += ["registry.registry", "consul.server", "consul.kv", "consul.catalog.backend"]

@@ -20,6 +20,7 @@ from tests.support.kafka import APACHE, OURS, Cluster, java, why_no_apache
 from tests.support.kafka_logs import all_records, whole_batches
 from tests.support.limits import TIMEOUT_S
 
+from quorate.node.kafka.directories import execute
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.servers.kafka.log.directory import LogDirectory
@@ -28,7 +29,6 @@ from quorate.servers.kafka.log.partition import PartitionLog
 from quorate.servers.kafka.log.settings import LogConfig
 from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 from quorate.servers.kafka.storage_format import write_identity
-from quorate.servers.node.kafka.directories import execute
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 

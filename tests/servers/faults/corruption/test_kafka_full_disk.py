@@ -13,7 +13,7 @@ from tests.support.kafka import OURS, Cluster
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.servers.node.kafka.reserve import FILE
+from quorate.node.kafka.reserve import FILE
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounting a tmpfs needs root")
 

@@ -14,8 +14,8 @@ from tests.support.kafka import OURS, Cluster, Node
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
+from quorate.node.maintenance import rejoin
 from quorate.servers.kafka.log.file_names import METADATA_POSITION, REJOINED
-from quorate.servers.node.maintenance import rejoin
 
 pytestmark = pytest.mark.slow
 

@@ -20,12 +20,12 @@ from quorate.common import properties
 from quorate.common.disk import Operation
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import UsageError
+from quorate.node.kafka import export as kafka_export
+from quorate.node.kafka.export_state import require_no_export
+from quorate.node.maintenance import rejoin
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.servers.kafka.config import parser
 from quorate.servers.kafka.quorum.kraft_import import GUARD
-from quorate.servers.node.kafka import export as kafka_export
-from quorate.servers.node.kafka.export_state import require_no_export
-from quorate.servers.node.maintenance import rejoin
 
 pytestmark = pytest.mark.slow
 

@@ -23,11 +23,11 @@ from quorate.cluster.services.table import ClusterOptions
 from quorate.cluster.uniform import formatting
 from quorate.common.settings import IgnoredSettings
 from quorate.errors import UsageError
+from quorate.node.kafka import directories
+from quorate.node.maintenance import rejoin
+from quorate.node.maintenance.format_kafka import format_kafka, load
 from quorate.servers.consensus.paxos.host import JOINING
 from quorate.servers.kafka.quorum.member import FOLDER
-from quorate.servers.node.kafka import directories
-from quorate.servers.node.maintenance import rejoin
-from quorate.servers.node.maintenance.format_kafka import format_kafka, load
 
 pytestmark = pytest.mark.slow
 

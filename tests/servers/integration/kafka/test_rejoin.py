@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from tests.support.kafka import format_file
 
+from quorate.node.maintenance import rejoin
 from quorate.servers.consensus.paxos.host import JOINING
 from quorate.servers.kafka.quorum.kraft_import import GUARD
-from quorate.servers.node.maintenance import rejoin
 
 
 class KilledError(Exception):

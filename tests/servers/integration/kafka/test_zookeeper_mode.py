@@ -24,7 +24,7 @@ from tests.support.processes import (
     why_no_apache,
 )
 
-from quorate.servers.node.kafka.zookeeper_mode import MARKER
+from quorate.node.kafka.zookeeper_mode import MARKER
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +55,7 @@ class Broker:
 
     def metadata(self, topic: str = "") -> ClusterMetadata:
         """Wait until this broker serves, and has the topic."""
-        self.wait_for_log("quorate.servers.node.kafka.process: ready")
+        self.wait_for_log("quorate.node.kafka.process: ready")
         admin = AdminClient({**self.client, "log_level": 0})
         seen: list[ClusterMetadata] = []
 

@@ -10,10 +10,10 @@ import pytest
 from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.uniform import formatting
 from quorate.errors import CorruptionError, UsageError
+from quorate.node.store import config as nodeconfig
+from quorate.node.store import directory
+from quorate.node.store.config import KvConfig
 from quorate.servers.consensus.paxos.members import PaxosMember
-from quorate.servers.node.store import config as nodeconfig
-from quorate.servers.node.store import directory
-from quorate.servers.node.store.config import KvConfig
 
 
 def members(*sids: int, host: str = "old") -> tuple[PaxosMember, ...]:

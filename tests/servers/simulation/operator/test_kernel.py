@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lab.simulation.system.kernel import Kernel
-from quorate.servers.node.zookeeper.process import MemberProcess
+from quorate.node.zookeeper.process import MemberProcess
 
 pytestmark = pytest.mark.slow
 

@@ -12,13 +12,13 @@ from tests.support import consul_configs
 
 from quorate.cli.main import main
 from quorate.errors import ConfigError
+from quorate.node.consul.log_output import RotatingFile
 from quorate.servers.consul import hcl
 from quorate.servers.consul.config import AgentConfig, load
 from quorate.servers.consul.config.keys import KEYS
 from quorate.servers.consul.config.model import TlsConfig
 from quorate.servers.consul.config.sockaddr import Interface
 from quorate.servers.kv.protocol.commands import COMMAND_MAX, VALUE_MAX
-from quorate.servers.node.consul.log_output import RotatingFile
 
 pytestmark = pytest.mark.slow
 

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from quorate.errors import ConfigError
-from quorate.servers.node.store import config as node_config
-from quorate.servers.node.store.config import KvConfig
+from quorate.node.store import config as node_config
+from quorate.node.store.config import KvConfig
 
 pytestmark = pytest.mark.slow
 

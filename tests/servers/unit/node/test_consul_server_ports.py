@@ -2,8 +2,8 @@
 
 import pytest
 
+from quorate.node.consul.server import unprotected_ports
 from quorate.servers.consul.config.model import AclConfig, AgentConfig, TlsConfig
-from quorate.servers.node.consul.server import unprotected_ports
 
 ACLS = AclConfig(enabled=True)
 SERVER = AgentConfig("s1", server=True)

@@ -6,7 +6,7 @@ tests/servers/integration/kafka/test_export.py runs the whole export.
 import pytest
 
 from quorate.errors import UsageError
-from quorate.servers.node.kafka.export_offers import Offer, choose
+from quorate.node.kafka.export_offers import Offer, choose
 
 OFFERS = [Offer(9, 500, 1, 70, 0), Offer(10, 100, 2, 50, 0xAB), Offer(10, 99, 3, 50, 0), Offer(11, 1, 4, 99, 0)]
 NAMES = [*(offer.name for offer in OFFERS), "notes.txt"]

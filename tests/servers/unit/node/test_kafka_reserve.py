@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.servers.node.kafka.reserve import DiskReserve
+from quorate.node.kafka.reserve import DiskReserve
 
 
 @pytest.mark.parametrize(("user", "full"), [(0, False), (1000, True)])

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from quorate.node.sentinel.state_file import StateFile
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.worker import Worker
-from quorate.servers.node.sentinel.state_file import StateFile
 from quorate.servers.sentinel.config.file import ConfigFile
 
 

@@ -45,8 +45,8 @@ def test_each_command_runs_or_prints_the_install_command() -> None:
     [
         ("import quorate.testing", "uvloop"),
         ("from quorate.transactions import Kafka", "fastcrc"),
-        ("from quorate.servers.node.outbox import run; run(None, None, 0, ('', 0))", "h11"),
-        ("from quorate.servers.node.transactions.process import run; run(None, ('', 0))", "prometheus-client"),
+        ("from quorate.node.outbox import run; run(None, None, 0, ('', 0))", "h11"),
+        ("from quorate.node.transactions.process import run; run(None, ('', 0))", "prometheus-client"),
     ],
 )
 def test_a_feature_names_its_missing_package(code: str, package: str) -> None:

@@ -65,7 +65,7 @@ def test_pip_compiles_the_record_loops(installed: Path) -> None:
     assert "none-any" not in wheel.read_text()
 
 
-@pytest.mark.parametrize("entry", ["cli", "cluster", "demos", "faults", "servers.node"])
+@pytest.mark.parametrize("entry", ["cli", "cluster", "demos", "faults", "node"])
 def test_each_package_with_an_entry_point_selects_the_compiled_code(installed: Path, entry: str) -> None:
     code = f"import quorate.{entry}, quorate.servers.kafka.protocol.record_loops{REPORT}"
     assert python("-c", code, PYTHONPATH=str(installed.parent)) == ("default so\n", "")

@@ -129,9 +129,7 @@ def test_backup_needs_no_permission_on_the_root(tmp_path: Path) -> None:
 
 
 def test_backup_of_stopped_member_fails_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        "quorate.servers.node.maintenance.backup._TIMEOUT", 1 * DAY
-    )  # the test hangs if the backup waits
+    monkeypatch.setattr("quorate.node.maintenance.backup._TIMEOUT", 1 * DAY)  # the test hangs if the backup waits
     (port,) = free_ports(1)
     (tmp_path / "zoo.cfg").write_text(f"dataDir={tmp_path}/data\nclientPort={port}\n")
     output = quorate("backup", "zookeeper", tmp_path / "zoo.cfg", tmp_path / "backup", status=2)

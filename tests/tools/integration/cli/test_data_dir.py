@@ -15,7 +15,7 @@ from quorate.cluster import ownership
 from quorate.cluster.data_dir import LOCK, MARKER, PORTS_SPANNED, DataFolder, Ports, recorded_ports
 from quorate.cluster.services import ClusterOptions
 from quorate.errors import UsageError
-from quorate.servers.node.store import config as node_config
+from quorate.node.store import config as node_config
 from quorate.servers.sentinel.config import file as sentinel_conf
 from quorate.servers.zookeeper.config import environment
 

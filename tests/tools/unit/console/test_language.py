@@ -17,7 +17,7 @@ from quorate.console.router import _SECTIONS
 from quorate.faults import protocols
 
 PACKAGE = Path(console.__file__).parent
-MODULES = [*PACKAGE.rglob("*.py"), PACKAGE.parent / "servers/node/consul/local_catalog.py"]
+MODULES = [*PACKAGE.rglob("*.py"), PACKAGE.parent / "node/consul/local_catalog.py"]
 TEMPLATES = sorted(PACKAGE.glob("templates/*.html"))
 NAMES = {"", "Quorate", "Kafka", "ZooKeeper", "Consul", "Eureka", "ACL", "ID", "PID", "UTC", "zxid", "EN", "English"}
 """The words that are the same in both languages."""

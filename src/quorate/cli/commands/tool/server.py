@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from quorate.cli.commands import kafka
 from quorate.cli.commands.tool.common import Parser, write
 from quorate.errors import UsageError
+from quorate.node.kafka import directories
+from quorate.node.maintenance import format_kafka
 from quorate.runtime.disk.secret_files import restrict_umask
 from quorate.servers.kafka.config import variables
 from quorate.servers.kafka.config.listeners import BOOTSTRAP_SERVERS, VOTERS
@@ -24,8 +26,6 @@ from quorate.servers.kafka.log.meta_properties import id_from
 from quorate.servers.kafka.metadata.checkpoint import Voter
 from quorate.servers.kafka.protocol import Message
 from quorate.servers.kafka.storage_format import FormatPlan
-from quorate.servers.node.kafka import directories
-from quorate.servers.node.maintenance import format_kafka
 
 _VOTER = re.compile(r"([0-9]{1,9})@(?:\[([^\]]+)\]|([^:]+)):([0-9]{1,5}):(.*)")
 

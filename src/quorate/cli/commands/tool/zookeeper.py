@@ -47,7 +47,7 @@ def server(words: Sequence[str]) -> int:
 
 
 def initialize(words: Sequence[str]) -> int:
-    from quorate.servers.node.maintenance import zookeeper_directory
+    from quorate.node.maintenance import zookeeper_directory
 
     parser = Parser("zkServer-initialize.sh")
     parser.add_argument("--configfile", metavar="ZOO.CFG", help="default: the variables of ZooKeeper's images")

@@ -20,6 +20,8 @@ from quorate.common.address import join_host_port
 from quorate.common.security.tls_settings import WEAK_CERTIFICATES
 from quorate.common.settings import IgnoredSettings, Setting
 from quorate.errors import QuorateError
+from quorate.node.kafka import directories
+from quorate.node.kafka.first_start import FirstStart
 from quorate.runtime.net.container import MACHINE
 from quorate.servers.kafka.config import bitnami, java_options, parser, providers, supported, variables, zookeeper_mode
 from quorate.servers.kafka.config.listeners import (
@@ -32,8 +34,6 @@ from quorate.servers.kafka.config.listeners import (
     VOTERS,
 )
 from quorate.servers.kafka.config.server import PLAINTEXT, Listener, ServerConfig
-from quorate.servers.node.kafka import directories
-from quorate.servers.node.kafka.first_start import FirstStart
 
 _LOCAL: Final = ("localhost", MACHINE, "::1")
 _QUORUM: Final = "QUORUM"

@@ -17,6 +17,7 @@ from quorate.cluster.compose.shell import Call
 from quorate.cluster.member import MemberSpec
 from quorate.common import properties
 from quorate.common.settings import IgnoredSettings, from_properties
+from quorate.node.kafka.first_start import FirstStart
 from quorate.servers.kafka.config import (
     bitnami,
     parser,
@@ -27,7 +28,6 @@ from quorate.servers.kafka.config import (
     zookeeper_mode,
 )
 from quorate.servers.kafka.config.server import InitialTopic, ScramUser
-from quorate.servers.node.kafka.first_start import FirstStart
 
 _BASE_FILES: Final = {
     "wurstmeister": "/opt/kafka/config/server.properties",

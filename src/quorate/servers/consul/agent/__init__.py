@@ -17,5 +17,5 @@
 ``syncer``, ``token_cache``, ``cached_reads``
     anti-entropy, and the agent's copies of tokens and results.
 
-``quorate.servers.node.consul`` assembles these parts into a process.
+``quorate.node.consul`` assembles these parts into a process.
 """

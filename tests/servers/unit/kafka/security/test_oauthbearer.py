@@ -11,11 +11,11 @@ from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 
 from quorate.errors import ConfigError
+from quorate.node.kafka.process import open_ports
 from quorate.servers.kafka.config.security import SecurityConfig
 from quorate.servers.kafka.config.server import Listener, ServerConfig
 from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 from quorate.servers.kafka.security.oauthbearer import ExpectedClaims, JwksValidator, TokenError, UnsecuredValidator
-from quorate.servers.node.kafka.process import open_ports
 
 pytestmark = pytest.mark.slow
 

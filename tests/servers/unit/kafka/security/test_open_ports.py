@@ -2,9 +2,9 @@
 
 import pytest
 
+from quorate.node.kafka.process import open_ports
 from quorate.servers.kafka.config.security import AUTHORIZER, SecurityConfig
 from quorate.servers.kafka.config.server import Listener, ServerConfig
-from quorate.servers.node.kafka.process import open_ports
 
 EVERYTHING = ["read and write all topics", "change all metadata"]
 EVERYONE = {"allow.everyone.if.no.acl.found": "true"}

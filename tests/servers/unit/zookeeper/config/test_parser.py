@@ -14,8 +14,8 @@ from tests.servers.unit.zookeeper.config_text import read
 from quorate.common import properties
 from quorate.common.security.tls_settings import StoreFile, TlsSettings
 from quorate.errors import ConfigError
+from quorate.node.zookeeper.process import open_ports
 from quorate.servers.consensus.zab.configuration import Address, PeerType, ServerSpec
-from quorate.servers.node.zookeeper.process import open_ports
 from quorate.servers.zookeeper.config import environment, parser, sasl, tls
 from quorate.servers.zookeeper.config.member_config import MemberConfig
 from quorate.servers.zookeeper.config.unsupported_keys import (
