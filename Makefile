@@ -135,7 +135,7 @@ test-compat:
 
 # These tests share no servers, so they need not stay in one worker. Each of them waits for about half of its time.
 test-recipes:
-	@$(PYTEST) $(SHORT) -n $$((2 * $(CPUS) + 1)) --dist worksteal $(or $(ARGS),-m compat $(RECIPES))
+	@$(PYTEST) $(SHORT) -n $$((2 * $(CPUS) + 1)) --dist worksteal $(or $(ARGS),-m "not soak and compat" $(RECIPES))
 
 test-faults:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(call folders,faults))

@@ -5,8 +5,10 @@ A task is an event with the aggregate type ``quorate.task``. Its type names the 
 
 import inspect
 import json
+import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 from uuid import UUID, uuid4
 
@@ -93,9 +95,29 @@ def celery_sender(app: Any) -> Callable[[PendingEvent], None]:
     def send(event: PendingEvent) -> None:
         signature = app.signature(loads(_payload_of(event, "celery")))
         with pool.acquire(block=True) as connection:
+            if connection.transport.driver_type == "redis" and connection.default_channel.ack_emulation:
+                connection.default_channel._put = partial(_put_unacknowledged, connection.default_channel)
+                # Celery's retry would use a new channel. The relay retries instead.
+                signature.set(retry=False)
             signature.apply_async(task_id=event.id, connection=connection)
 
     return send
+
+
+def _put_unacknowledged(channel: Any, queue: str, message: dict[str, Any], **options: Any) -> None:
+    """Queue a message in Redis, and first list it as unacknowledged, as a worker does when it receives it.
+
+    A worker pops a message before it lists it, so a crash of Redis or of the worker in between would lose the task.
+    Workers queue a listed message again after the visibility timeout, unless one of them has acknowledged it.
+    """
+    from kombu.utils.json import dumps
+
+    tag, route = message["properties"]["delivery_tag"], message["properties"]["delivery_info"]
+    with channel.conn_or_acquire() as client, client.pipeline() as pipeline:
+        pipeline.zadd(channel.unacked_index_key, {tag: time.time()})
+        pipeline.hset(channel.unacked_key, tag, dumps([message, route["exchange"], route["routing_key"]]))
+        pipeline.execute()
+    type(channel)._put(channel, queue, message, **options)
 
 
 def django_sender() -> Callable[[PendingEvent], None]:

@@ -89,12 +89,14 @@ def test_the_recipe_ships_each_order_once_despite_kills(database: Database, brok
         relay.start()
         orders = stack.enter_context(ThreadPoolExecutor(1)).submit(order)
         stack.callback(is_over.set)
-        # The broker is killed with a backlog. No worker runs yet, because Celery itself loses a task that Redis has
-        # popped, but not yet delivered.
+        # The broker is killed with a backlog, and after it has popped a task that no worker receives.
         until(lambda: broker.execute("LLEN", "celery") > 10, "tasks are in the broker")
+        lost = json.loads(broker.execute("RPOP", "celery"))["properties"]["delivery_tag"]
         broker.kill()
         until(lambda: outbox.Backlog(url).status().failing, "the relay reports the outage")
         broker.start()
+        # This saves the hour of the visibility timeout.
+        assert broker.execute("ZADD", "unacked_index", "XX", "CH", 1, lost) == 1
         worker.start()
         wait_for_shipments()
         web.kill()
@@ -113,6 +115,8 @@ def test_the_recipe_ships_each_order_once_despite_kills(database: Database, brok
         orders.result()
         until(lambda: not database.payloads() and not broker.execute("LLEN", "celery"), "all tasks are delivered")
         until(lambda: ids("shipments") == ids("orders"), "each order is shipped once")
+        # Each of the two kills may have stopped eight threads between listing a task and queueing it.
+        until(lambda: broker.execute("HLEN", "unacked") <= 16, "the worker has acknowledged the tasks")
 
 
 def test_celery_gets_the_id_the_arguments_and_the_options(database: Database, broker: DataServer) -> None:
