@@ -9,8 +9,9 @@ from quorate.common.metrics import Family, gauge
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.outbox.core.timings import LEASE
-from quorate.outbox.database import DatabaseAddress, parse_database
+from quorate.outbox.database import parse_database
 from quorate.outbox.table import DatabaseError, open_table, text
+from quorate.sql.addresses import DatabaseAddress
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

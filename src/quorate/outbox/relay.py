@@ -18,10 +18,11 @@ from quorate.outbox.caller import PendingEvent, check_function
 from quorate.outbox.core.dispatcher import Dispatcher
 from quorate.outbox.core.lanes import Limits
 from quorate.outbox.core.messages import Delete, LongPoll, Read, RecordError, SeriesOutcome, Survey, TakeLease, Wait
-from quorate.outbox.database import DatabaseAddress, parse_database
+from quorate.outbox.database import parse_database
 from quorate.outbox.destinations import Destinations
 from quorate.outbox.events import TOPIC_PART
 from quorate.outbox.table import DatabaseError, Table, open_table, table_type
+from quorate.sql.addresses import DatabaseAddress
 
 log = logging.getLogger(__name__)
 

@@ -144,14 +144,17 @@ def _for_handler(connect: "partial[Any]", dialect: Dialect, is_async: bool) -> C
     if not is_async:
         return partial(connect, autocommit=False, use_unicode=True, client_flag=0, read_timeout=None)
     with importing("mysql", "AsyncConsumer"):
-        import aiomysql  # type: ignore[import-untyped]
+        from pymysql.constants import CLIENT
+
+        from quorate.sql.aiomysql_tls import TlsConnection
     parsed = connect(defer_connect=True)
     names = ("host", "port", "user", "db", "unix_socket", "charset", "init_command", "sql_mode", "connect_timeout")
     return partial(
-        aiomysql.connect,
+        TlsConnection.open,
+        not parsed.client_flag & CLIENT.SSL,
         **{name: getattr(parsed, name) for name in names},
         password=parsed.password.decode("latin-1"),  # aiomysql encodes the password as Latin-1.
-        ssl=parsed.ctx if connect.keywords.get("ssl_ca") else None,
+        ssl=parsed.ctx if parsed.ssl else None,
     )
 
 

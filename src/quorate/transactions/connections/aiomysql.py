@@ -7,17 +7,16 @@ from typing import Any
 
 import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
 import pymysql
-from pymysql.constants import CLIENT, CR
+from pymysql.constants import CLIENT
 
 from quorate.sql.aiomysql import AiomysqlSession
+from quorate.sql.aiomysql_tls import TlsConnection
 from quorate.sql.mysql import translated
 from quorate.transactions.connections.mysql import PooledConnection, PooledMySqlSession, unopened
-from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
+from quorate.transactions.errors import ConnectionBrokenError
 
 
-class _Connection(PooledConnection, aiomysql.Connection):  # type: ignore[misc]  # see the import
-    requires_tls = False
-
+class _Connection(PooledConnection, TlsConnection):
     async def _request(self, method: str, *arguments: Any, **options: Any) -> Any:
         with self.lease or nullcontext():
             try:
@@ -34,15 +33,6 @@ class _Connection(PooledConnection, aiomysql.Connection):  # type: ignore[misc] 
         if not self.has_expired:
             await self._request("ensure_closed")
 
-    async def _request_authentication(self) -> None:
-        # aiomysql would send the password to a server that offers no TLS, and has no public way to prevent that.
-        if not self.server_capabilities & CLIENT.SSL:
-            if self.requires_tls:
-                message = "TLS is configured, but the server lacks it"
-                raise pymysql.OperationalError(CR.CR_SSL_CONNECTION_ERROR, message)
-            self.client_flag &= ~CLIENT.SSL
-        await super()._request_authentication()
-
 
 class _Session(PooledMySqlSession, AiomysqlSession):
     _proves_responses = False  # The lease counts the application's requests, which is cheaper.
@@ -50,8 +40,6 @@ class _Session(PooledMySqlSession, AiomysqlSession):
 
 async def connect(parameters: Mapping[str, Any], seconds: float) -> PooledMySqlSession:
     """Open a session in autocommit mode, with aiomysql. Raises ConnectionBrokenError."""
-    if not hasattr(aiomysql.Connection, "_request_authentication"):
-        raise ConfigurationError(f"aiomysql {aiomysql.__version__} cannot be made to require TLS, expected 0.2 or 0.3")
     chosen = {key: value for key, value in parameters.items() if not key.startswith(("ssl", "read_default_"))}
     is_optional = False
     try:
@@ -59,9 +47,7 @@ async def connect(parameters: Mapping[str, Any], seconds: float) -> PooledMySqlS
             resolved, is_optional = await asyncio.to_thread(_resolved, parameters)
             chosen |= resolved
         chosen["db"] = chosen.pop("database")
-        connection = _Connection(**{"autocommit": True, "connect_timeout": seconds, **chosen})
-        connection.requires_tls = bool(chosen.get("ssl")) and not is_optional
-        await connection._connect()
+        connection = await _Connection.open(is_optional, **{"autocommit": True, "connect_timeout": seconds, **chosen})
     except (pymysql.Error, OSError) as error:
         # Add the cause, such as an untrusted certificate, because aiomysql's message lacks it.
         reason = f": {error.__cause__!r}" if isinstance(error.__cause__, OSError) else ""

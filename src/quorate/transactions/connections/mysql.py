@@ -10,9 +10,9 @@ from typing import Any
 import pymysql
 
 from quorate.runtime.watchdog import WATCHDOG
+from quorate.sql import mysql_tls
 from quorate.sql.mysql import MySqlSession, translated
 from quorate.sql.pymysql import PyMySqlSession
-from quorate.transactions.connections import mysql_tls
 from quorate.transactions.connections.lease import Lease, Lendable, may_select_into
 from quorate.transactions.errors import ConnectionBrokenError
 

@@ -247,9 +247,9 @@ def test_urls_are_converted() -> None:
     ("kind", "url", "message"),
     [
         (Postgres, "mysql+pymysql://app:secret@db/shop", "is for mysql, expected postgresql"),
-        (Postgres, "postgresql+asyncpg://app:secret/shop", "the URL is invalid"),
+        (Postgres, "postgresql+asyncpg://app:secret/shop", "URL is invalid"),
         (MariaDB, "mariadb+pymysql://app:secret@db", "no database is named"),
-        (MariaDB, "mysql://app:secret@db/shop?ssl_crl=x", "option ssl_crl is not supported"),
+        (MariaDB, "mysql://app:secret@db/shop?ssl_crl=x", "has the option ssl_crl"),
     ],
 )
 def test_invalid_url_is_refused_without_its_password(kind: Any, url: str, message: str) -> None:

@@ -1,9 +1,11 @@
 """The ways to create the tables, and the errors for wrong URLs and settings."""
 
+import asyncio
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import pymysql
 import pytest
 import sqlalchemy
 import trustme
@@ -14,7 +16,9 @@ from tests.support.commands import Commands
 
 from quorate.errors import UsageError
 from quorate.outbox import Backlog, DatabaseError, Relay
-from quorate.outbox.database import DatabaseAddress, parse_database
+from quorate.outbox.consumer.transactions import _for_handler
+from quorate.outbox.database import parse_database
+from quorate.sql.addresses import DatabaseAddress
 
 pytestmark = pytest.mark.slow
 
@@ -127,6 +131,17 @@ def test_mysql_options_are_carried_out(mysql: Database, tmp_path: Path) -> None:
     trustme.CA().cert_pem.write_to_path(ca := str(tmp_path / "ca.pem"))
     with pytest.raises(DatabaseError, match="SSL"):
         Backlog(django(mysql, ssl={"ca": ca}, ssl_mode="VERIFY_CA")).status()
+    with pytest.raises(DatabaseError, match="SSL"):
+        Backlog(django(mysql, ssl_mode="REQUIRED")).status()
+    assert Backlog(django(mysql, ssl_mode="DISABLED")).status().pending == 0
+
+
+@pytest.mark.parametrize("option", ["ssl_ca={}", "ssl_mode=REQUIRED"])
+def test_asynchronous_consumer_requires_tls_as_the_relay_does(mysql: Database, tmp_path: Path, option: str) -> None:
+    trustme.CA().cert_pem.write_to_path(ca := str(tmp_path / "ca.pem"))
+    parsed = parse_database(f"{mysql.url}?{option.format(ca)}")
+    with pytest.raises(pymysql.OperationalError, match="the server lacks it"):
+        asyncio.run(_for_handler(parsed.driver_call, parsed.dialect, True)())
 
 
 @pytest.mark.parametrize(
@@ -142,7 +157,7 @@ def test_mysql_options_are_carried_out(mysql: Database, tmp_path: Path) -> None:
         ("postgresql://host/shop?sslmode=require&ssl=disable", "expected only one"),
         ("mysql+aiomysql://host/shop?ssl=true", "has the option ssl,"),
         ({"ENGINE": "django.db.backends.mysql", "PORT": "a"}, "invalid port"),
-        ({"ENGINE": "django.db.backends.mysql", "OPTIONS": {"ssl_mode": "REQUIRED"}}, "expected VERIFY_CA"),
+        ({"ENGINE": "django.db.backends.mysql", "OPTIONS": {"ssl_mode": "ALWAYS"}}, "expected one of DISABLED"),
         ({"ENGINE": "django.db.backends.mysql", "OPTIONS": {"read_default_file": "a"}}, "option read_default_file"),
     ],
 )

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from quorate.transactions.errors import ConnectionBrokenError
+from quorate.sql.session import ConnectionBrokenError
 
 _MODES = ("DISABLED", "PREFERRED", "REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY")
 _GROUPS = ("client", "client-server", "client-mariadb", "mariadb-client")
