@@ -349,6 +349,11 @@ class CoordinatorProcess:
         self.world.probes["forgotten"] += report.forgotten
         for gtid, participant, what in report.heuristic:
             self._heuristic(gtid, {participant: what})
+        for record in report.restores:
+            self.world.probes["failover: noticed by a mark"] += 1
+            # An old copy of the log writes marks too, which the real log rightly does not know.
+            if record.heuristic.keys() - self.world.replaced and "old_log" not in self.world.options["enabled"]:
+                self.world.report_violation(f"false alarm: {record.heuristic}")
         for gtid, _, what in report.unresolved:
             if what == MISSING and gtid not in self.world.undecided:
                 self.world.report_violation(f"false alarm: the log has lost {gtid}")

@@ -87,6 +87,8 @@ class SimDatabase:
         """The active and prepared branches, by name."""
         self.committed: set[str] = set()
         """The names of the branches that were prepared and committed."""
+        self.marks: dict[str, int] = {}
+        """The latest mark of each series."""
         self.unprepared: list[str] = []
         """The names of the branches that were committed without a prepare, in that order."""
         self._incarnation = 0
@@ -205,6 +207,13 @@ class SimDatabase:
             self.end(txn, False)
         else:
             txn.owner = 0
+
+    def _on_marks(self, request: str) -> StatementResult:
+        """Select the marks, or store one in place of the earlier ones."""
+        if stored := re.search(r"values \(-(\d+), (\S+),", request, re.IGNORECASE):
+            self.marks[stored[2]] = max(self.marks.get(stored[2], 0), int(stored[1]))
+            return StatementResult("INSERT 0 1")
+        return StatementResult("SELECT", [(mark,) for series, mark in self.marks.items() if series in request])
 
     def endable(self) -> list[DatabaseTransaction]:
         """Return the branches that an operator could end manually: listed as prepared, and without an owner."""
@@ -348,13 +357,14 @@ class SimSession:
     close = disconnect
 
 
+_MARKS = re.compile(r"select -until|values \(-", re.IGNORECASE)
 _GID = re.compile(r"'(q\.[^']+)'")
 
 
 class SimPostgres(SimDatabase):
     """The model of PostgreSQL."""
 
-    replicated = ("committed", "_number", "_ended", "_lsn", "witnesses")
+    replicated = ("committed", "_number", "_ended", "_lsn", "witnesses", "marks")
 
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
@@ -423,6 +433,8 @@ class SimPostgres(SimDatabase):
             if not statement.endswith("; commit"):
                 return self.log.execute(statement)
             return self._commit_with_decision(self.log, session, txn, statement)
+        if _MARKS.search(statement):
+            return self._on_marks(statement)
         if WITNESS_TABLE in statement:
             return self._on_witnesses(statement.rpartition("; ")[2])
         if txn is not None and f"call {PROCEDURE}(" in statement:
@@ -598,7 +610,7 @@ class SimMariaDB(SimDatabase):
     """The model of MariaDB."""
 
     version = "10.11.19-MariaDB"
-    replicated = ("committed", "witnesses")
+    replicated = ("committed", "witnesses", "marks")
 
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
@@ -645,6 +657,8 @@ class SimMariaDB(SimDatabase):
                 assert txn is not None
                 self.end(txn, True)
             return result
+        if _MARKS.search(statement):
+            return self._on_marks(statement)
         named = _XID.search(statement)
         name = "" if named is None else xid_name(named.group(1), named.group(2))
         if "GET_LOCK" in statement and "XA START" in statement:
@@ -749,7 +763,7 @@ class SimMariaDB(SimDatabase):
             return StatementResult("", [(self._incarnation,)])
         if statement.startswith("SELECT VERSION"):
             return StatementResult("", [(self.version, "0", "0", "0", "app@%", "0")])
-        if statement.startswith("SELECT COUNT(*) FROM information_schema.TABLES"):
+        if statement.startswith("SELECT CONCAT(TABLE_NAME"):
             return StatementResult("", [(1,)])
         if statement.startswith(("SELECT kind", "INSERT INTO `db`.quorate_txn SELECT", "SHOW ", "DO RELEASE_LOCK")):
             return StatementResult("")

@@ -71,6 +71,8 @@ class World(world.World):
         """The transactions whose vote could not be requested because a connection was lost."""
         self.failed_over: dict[tuple[str, str], bool] = {}
         """For each branch that a failover has lost, whether a commit of it must be reported as lost."""
+        self.replaced: set[str] = set()
+        """The servers that have failed over."""
         self.undecided: dict[str, bool] = {}
         """For each transaction whose decision a failover has lost, whether the new primary's log is older than it."""
         self.undeleted: set[str] = set()
@@ -119,6 +121,7 @@ class World(world.World):
         committed = server.committed - replica["committed"]
         lost = sorted((committed | server.txns.keys()) - replica["txns"].keys())
         server.promote(replica)
+        self.replaced.add(server.name)
         self.lost_unprepared |= {name.partition("/")[0] for name in server.unprepared[replica["unprepared"] :]}
         if server.log is not None:
             self.probes["failover: of the log"] += 1

@@ -19,7 +19,7 @@ _WRITE: Final = re.compile(
 
 
 class OrmWrite(Protocol):
-    """What an attempt has written in one transaction of an ORM."""
+    """The writes of an attempt in one transaction of an ORM."""
 
     def remains(self) -> bool:
         """After the attempt, return False if the writes are known to be undone."""

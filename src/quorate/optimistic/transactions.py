@@ -77,7 +77,8 @@ def transaction(connection: Any) -> Transaction:
         AfterCommitError: The transaction has committed, but a hook such as ``on_commit`` has failed.
         OutcomeUnknownError: The commit was sent, but not confirmed.
         UsageError: A transaction is already open, and the connection is not Django's. Or the block is inside another
-            one on the same engine, or inside a two-phase commit. Or it has committed or rolled back by itself.
+            one on the same engine or database, or inside a two-phase commit. Or it has committed or rolled back by
+            itself.
 
     Examples:
         >>> @optimistic.retry
@@ -95,6 +96,7 @@ def transaction(connection: Any) -> Transaction:
 async def _transaction(source: Any) -> AsyncIterator[Any]:
     async with drivers.connected(source) as adapter:
         if not await adapter.in_transaction():
+            _refuse_second_connection(adapter.connection)
             async with committing(adapter, "the block"), unbroken(adapter, "the block"):
                 await _limit_lock_waits(adapter)
                 yield adapter.connection
@@ -123,6 +125,16 @@ def _refuse_nesting(adapter: Adapter, name: object) -> None:
         raise UsageError(
             f"{name} would commit even if the transaction around it fails, which is on the same engine; pass that "
             "transaction's session or connection on, and write with it"
+        )
+
+
+def _refuse_second_connection(connection: Any) -> None:
+    """Raise UsageError if an enclosing block is on another driver's connection to the same database."""
+    address = drivers.address_of(connection)
+    if address is not None and any(drivers.address_of(block.connection) == address for block in current.blocks()):
+        raise UsageError(
+            "the block would commit even if the transaction around it fails, which is in the same database; pass that "
+            "transaction's connection on, or use `with transactions.outside():` for independent work"
         )
 
 

@@ -11,9 +11,11 @@ Source: "Basic outbox table" in the documentation of Debezium's outbox event rou
 from typing import Final, NamedTuple
 
 from quorate.errors import UsageError
+from quorate.sql.versions import comments_in_mysql, comments_in_postgres
 
 NAME_MAX: Final = 255
 """The length of the columns for names and ids. MySQL may truncate a longer value without an error."""
+_TABLES: Final = ("quorate_outbox", "quorate_outbox_lease", "quorate_inbox", "quorate_dead_letters")
 
 
 class Dialect(NamedTuple):
@@ -27,6 +29,8 @@ class Dialect(NamedTuple):
     """A template for the seconds since a time."""
     insert_new: str
     """A template for an insert that skips an existing key. It waits for a transaction that is inserting that key."""
+    versions: str
+    """The query for ``sql.versions.why_newer``."""
 
     def after(self, seconds: float) -> str:
         """Return an expression for the database's time plus ``seconds``, which may be negative."""
@@ -84,6 +88,7 @@ POSTGRESQL: Final = Dialect(
     interval="{} * interval '1 microsecond'",
     age="extract(epoch from statement_timestamp() - {})",
     insert_new="insert into {} on conflict do nothing",
+    versions=comments_in_postgres(*_TABLES),
 )
 
 MYSQL: Final = Dialect(
@@ -142,6 +147,7 @@ MYSQL: Final = Dialect(
     age="timestampdiff(microsecond, {}, utc_timestamp(6)) / 1e6",
     # With "on duplicate key", the count of rows would depend on a flag of the connection.
     insert_new="insert ignore into {}",
+    versions=comments_in_mysql(*_TABLES),
 )
 
 SQLITE: Final = POSTGRESQL._replace(
@@ -184,6 +190,7 @@ SQLITE: Final = POSTGRESQL._replace(
     now="julianday('now')",
     interval="{} / 86400e6",
     age="(julianday('now') - {}) * 86400",
+    versions="select 1 where 0",
 )
 """The dialect for unit tests. The relay does not support it, but it has all tables, so the same migrations work."""
 

@@ -19,6 +19,7 @@ from quorate.errors import QuorateError
 from quorate.outbox.core.messages import LongPoll, Page, Read, Row, Survey, SurveyResult
 from quorate.outbox.database import TIMEOUT, Database
 from quorate.outbox.dialects import POSTGRESQL
+from quorate.sql.versions import why_newer
 
 _PAGE_BYTES: Final = 4 << 20
 _SCAN_MAX: Final = 1_000_000
@@ -312,7 +313,14 @@ def table_type(database: Database) -> type[Table]:
 
 def open_table(database: Database) -> Table:
     """Connect. Raises DatabaseError."""
-    return table_type(database)(database)
+    table = table_type(database)(database)
+    try:
+        if why := why_newer(table.query(database.dialect.versions)):
+            raise DatabaseError(f"the outbox's database: {why}")
+    except BaseException:
+        table.close()
+        raise
+    return table
 
 
 def text(value: Any, errors: str = "surrogateescape") -> Any:

@@ -10,6 +10,10 @@ driver that the application already uses is imported.
     The interface through which two-phase commit controls a transaction. ``mysql`` implements it for four drivers.
 ``drivers``
     Finds the adapter or the session for a connection. To support another driver, write its module and list it there.
+``addresses``, ``mysql_tls``, ``aiomysql_tls``
+    The settings of the connections that Quorate opens itself.
+``versions``
+    The format versions of Quorate's tables.
 ``current``
     The record of the open transactions, and of what has been committed.
 

@@ -99,6 +99,17 @@ def pool_of(connection: Any) -> object:
     return getattr(engine, "pool", None)
 
 
+def address_of(connection: Any) -> tuple[Any, ...] | None:
+    """Return the host, port and database of a driver's connection to a server, or None if it does not show them."""
+    if hasattr(info := getattr(connection, "info", None), "dbname"):
+        return tuple(getattr(info, name) for name in ("host", "port", "dbname"))
+    if hasattr(connection, "unix_socket"):
+        return connection.unix_socket or connection.host, connection.port, connection.db
+    if hasattr(connection, "_addr"):
+        return connection._addr, connection._params.database
+    return None
+
+
 def is_async(source: object) -> bool:
     """Return whether a connection, a session or a factory is for asyncio. Raises TypeError."""
     if is_factory(source):

@@ -34,7 +34,7 @@ _ENDING = re.compile(r"\s*(?:--|/\*|commit|end|abort|prepare|rollback(?!\s+to\b)
 
 
 class Protection(IntEnum):
-    """What the settings of a connection demand of its transport, from the weakest to the strongest."""
+    """The levels of TLS that a connection can demand, from the weakest to the strongest."""
 
     NONE = 0
     ENCRYPTION = 1

@@ -31,7 +31,6 @@ from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
-from quorate.transactions.engine import ABORTED, OPEN
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.aio import AsyncExecutor, discard_result
 from quorate.transactions.framework_api import DJANGO, SQLALCHEMY, framework_of
@@ -39,6 +38,7 @@ from quorate.transactions.participants.database import BranchOptions
 from quorate.transactions.participants.kv import AsyncKv
 from quorate.transactions.protocol.records import DecisionRecord, amended
 from quorate.transactions.protocol.recovery import SweepReport
+from quorate.transactions.state import State
 
 if TYPE_CHECKING:
     from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
@@ -104,8 +104,8 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
         """
         if self._is_closed:
             self._open()
-        if self._sweeper is None and self.engine.sweep_every is not None:
-            self._sweeper = asyncio.create_task(self._sweep_forever(self.engine.sweep_every))
+        if self._sweeper is None and self.engine.sweeper.every is not None:
+            self._sweeper = asyncio.create_task(self._sweep_forever(self.engine.sweeper.every))
         checking = self.in_background(self._check())
         checking.add_done_callback(discard_result)
         return checking
@@ -195,7 +195,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
         Raises:
             QuorateError: The decision log is unavailable.
         """
-        return await self.executor.run(self.engine.sweep_now())
+        return await self.executor.run(self.engine.sweeper.sweep_now())
 
     async def acknowledge(self, transactions: Iterable[str] | None, reason: str) -> list[str]:
         """Close heuristic outcomes after their data is checked or repaired, as ``txn resolve --acknowledge`` does.
@@ -226,7 +226,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
     async def _sweep_forever(self, every: float) -> None:
         while True:
             try:
-                await self.executor.run(self.engine.sweep())
+                await self.executor.run(self.engine.sweeper.sweep())
             except QuorateError as error:
                 log.warning("the recovery sweep failed: %s", error)
             except Exception:
@@ -285,7 +285,7 @@ class Transaction(BaseTransaction):
                 elif self._must_roll_back():
                     self._txn.cause = failure
                     await self.rollback()
-                elif self.state == ABORTED and self._enlisted is not None:
+                elif self.state == State.ABORTED and self._enlisted is not None:
                     from quorate.transactions.sqlalchemy.enlisted import in_greenlet
 
                     await in_greenlet(self._enlisted.abandon)
@@ -369,7 +369,7 @@ class Transaction(BaseTransaction):
 
     async def _check_awaited(self) -> None:
         """Roll back and raise UsageError if the application has forgotten an ``await``."""
-        if self.state in OPEN and (forgotten := self._calls.not_awaited()):
+        if self._txn.state.is_open and (forgotten := self._calls.not_awaited()):
             error = self._txn.cause = UsageError(f"transaction {self.gtid} is rolled back, because {forgotten}")
             await self._rollback()
             raise error

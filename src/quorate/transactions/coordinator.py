@@ -16,11 +16,12 @@ from quorate.runtime.process import fork
 from quorate.sql import current
 from quorate.transactions import config, statements
 from quorate.transactions.database_log.log import DatabaseLog
-from quorate.transactions.engine import ABORTED, OPEN, Engine, TransactionState
+from quorate.transactions.engine import Engine
 from quorate.transactions.errors import AbortedError, is_lock_wait_timeout
 from quorate.transactions.executors.aio import AsyncExecutor, StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.kv_log import KvLog
+from quorate.transactions.lifecycle import TransactionState
 from quorate.transactions.metrics import Metrics
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.decision_log import DecisionLog
@@ -28,6 +29,7 @@ from quorate.transactions.protocol.flow import Flow, invoke
 from quorate.transactions.protocol.participant import Participant
 from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.protocol.timings import RETENTION, SWEEP_INTERVAL
+from quorate.transactions.state import State
 
 BATCH_DELAY = 100 * MILLISECOND
 """The time for which completed transactions are collected, so that one write to the log marks all of them."""
@@ -176,7 +178,7 @@ class BaseTransaction:
     @property
     def state(self) -> str:
         """One of "active", "prepared", "committing", "committed", "aborted" and "in doubt"."""
-        return self._txn.state
+        return self._txn.state.value
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
         """Register a function to call once the transaction has committed.
@@ -197,12 +199,15 @@ class BaseTransaction:
         txn = self._txn
         if self._outer is not None:
             txn.check_active()
+            if current.is_outside():
+                raise UsageError(f"the block would join transaction {self.gtid}; call transaction() inside outside()")
             txn.note_enlist()
             txn.inner_blocks += 1
             self._savepoints_around = txn.savepoints.open_names()
             return
         statements.watch()
         statements.refuse_inside_atomic(txn)
+        statements.refuse_inside_dependency(txn)
         txn.enter(self)
 
     def _leave(self) -> None:
@@ -215,7 +220,7 @@ class BaseTransaction:
         if error is not None:
             txn.savepoints.failed_blocks.append((type(error).__name__, self._savepoints_around))
         txn.inner_blocks -= 1
-        if error is None and txn.state not in OPEN:
+        if error is None and not txn.state.is_open:
             raise AbortedError(self.gtid, "it has ended before this inner block")
 
     @contextmanager
@@ -224,7 +229,7 @@ class BaseTransaction:
         txn = self._txn
         txn.is_in_block = False
         failure, txn.prepare_error = error or txn.prepare_error, None
-        if failure is None and (txn.why_doomed or txn.state not in OPEN):
+        if failure is None and (txn.why_doomed or not txn.state.is_open):
             failure = AbortedError(self.gtid, txn.why_doomed or "its prepare was cancelled")
         try:
             yield failure
@@ -237,7 +242,7 @@ class BaseTransaction:
 
     def _must_roll_back(self) -> bool:
         """Return True if a block that has failed must roll back. A forked child leaves that to its parent."""
-        return self._txn.state in OPEN and not self._txn.is_inherited
+        return self._txn.state.is_open and not self._txn.is_inherited
 
     def _refuse_in_block(self, method: str) -> None:
         """Raise UsageError inside a block, whose later statements would otherwise run outside the transaction."""
@@ -252,7 +257,7 @@ class BaseTransaction:
 
     def _check_timeout(self, error: BaseException | None) -> None:
         """Raise AbortedError in place of a driver's error, if the deadline has ended a wait for a lock."""
-        is_late = self._txn.state == ABORTED and time.time() >= self._txn.gtid.deadline
+        is_late = self._txn.state == State.ABORTED and time.time() >= self._txn.gtid.deadline
         if is_late and error is not None and is_lock_wait_timeout(error):
             raise AbortedError(self.gtid, "the time was up while a statement waited for a lock") from error
 

@@ -17,6 +17,7 @@ Django's ``TestCase`` keeps each test in a transaction that never commits. There
 ``participant`` creates the participant for a database in the settings.
 """
 
+import sys
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -100,7 +101,9 @@ class _Alias:
         _aliases.add(self)
 
     def location(self) -> str:
-        return str(connections.settings[self._alias]["NAME"])
+        name = str(connections.settings[self._alias]["NAME"])
+        # Django creates no test database for an alias that no test lists. Its real one must not be written to.
+        return f"test_{name}" if _uses_test_databases() and not _is_test_database(self._alias, name) else name
 
     def apply(self, coordinator: Any) -> str:
         self.coordinators.add(coordinator)
@@ -115,15 +118,18 @@ class _Alias:
     @property
     def is_in_test(self) -> bool:
         """True if the participant points at one of Django's test databases."""
-        return self._applied.startswith("test_") or self._applied == connections.settings[self._alias]["TEST"]["NAME"]
+        return _is_test_database(self._alias, self._applied)
 
     def _describe(self, direct: str) -> tuple[Any, dict[str, Any]]:
         """Return the participant's class, and its arguments after the name."""
         wrapper = connections[self._alias]
         parameters = {key: value for key, value in wrapper.get_connection_params().items() if value not in (None, "")}
+        name = self.location()
         if wrapper.vendor == "postgresql":
             from quorate.transactions.connections.postgres import conninfo_of
 
+            if name != str(wrapper.settings_dict["NAME"]):
+                parameters["dbname"] = name
             return Postgres, {"conninfo": conninfo_of(parameters), "direct": direct}
         if wrapper.vendor != "mysql":
             found = wrapper.display_name
@@ -131,10 +137,21 @@ class _Alias:
         if self._kind not in _KINDS:
             raise UsageError(f"kind is {self._kind!r}, expected one of {', '.join(_KINDS)}")
         chosen = {key: value for key, value in parameters.items() if key in _MYSQL_KEYS}
-        return _KINDS[self._kind], {"database": self.location(), **chosen}
+        return _KINDS[self._kind], {"database": name, **chosen}
 
 
 _aliases: "weakref.WeakSet[_Alias]" = weakref.WeakSet()
+
+
+def _uses_test_databases() -> bool:
+    """Return True if a test runner has switched an alias to a test database. ``mail.outbox`` exists only in tests."""
+    return hasattr(sys.modules.get("django.core.mail"), "outbox") and any(
+        _is_test_database(alias, str(settings["NAME"])) for alias, settings in connections.settings.items()
+    )
+
+
+def _is_test_database(alias: str, name: str) -> bool:
+    return name.startswith("test_") or name == connections.settings[alias]["TEST"]["NAME"]
 
 
 def _in_database(address: str, name: str) -> str:

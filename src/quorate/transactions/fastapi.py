@@ -26,8 +26,8 @@ from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.sql.session import BROKEN
 from quorate.transactions import aio, sync
-from quorate.transactions.engine import ABORTED, IN_DOUBT
 from quorate.transactions.errors import AbortedError, InDoubtError, NotYetAppliedError, ParticipantError
+from quorate.transactions.state import State
 
 with importing("fastapi", "quorate.transactions.fastapi"):
     from anyio import CancelScope, CapacityLimiter, move_on_after, to_thread
@@ -125,9 +125,9 @@ async def _responding(tx: aio.Transaction | sync.Transaction, block: Any) -> Asy
         if returned and isinstance(error, NotYetAppliedError):
             # The transaction is committed, and recovery finishes it.
             return
-        if tx.state == IN_DOUBT and isinstance(error, InDoubtError):
+        if tx.state == State.IN_DOUBT and isinstance(error, InDoubtError):
             raise HTTPException(500, f"the outcome of transaction {tx.gtid} is unknown") from error
-        if tx.state == ABORTED and (disconnected or _is_temporary(tx, error)):
+        if tx.state == State.ABORTED and (disconnected or _is_temporary(tx, error)):
             log.warning("the request gets 503: %s", error, extra={"gtid": tx.gtid})
             raise _unavailable(f"transaction {tx.gtid} was aborted") from error
         raise

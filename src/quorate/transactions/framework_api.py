@@ -4,7 +4,8 @@ from functools import lru_cache
 from typing import Any, Protocol
 
 from quorate.sql.drivers import class_names
-from quorate.transactions.engine import Engine, TransactionState
+from quorate.transactions.engine import Engine
+from quorate.transactions.lifecycle import TransactionState
 
 SQLALCHEMY, DJANGO = "sqlalchemy", "django"
 

@@ -7,6 +7,7 @@ The hooks are Django's ``execute_wrappers`` and SQLAlchemy's ``before_cursor_exe
 framework that the application has imported. The block is found through ``sql.current``.
 """
 
+import inspect
 import sys
 import weakref
 from collections.abc import Callable
@@ -16,7 +17,7 @@ from typing import Any
 
 from quorate.errors import UsageError
 from quorate.sql import current
-from quorate.transactions.engine import TransactionState
+from quorate.transactions.lifecycle import TransactionState
 
 owners: "weakref.WeakKeyDictionary[Any, TransactionState]" = weakref.WeakKeyDictionary()
 """The transaction of each enlisted connection of a framework."""
@@ -59,6 +60,28 @@ def refuse_inside_atomic(txn: TransactionState) -> None:
                 "around it fails; begin it outside of such blocks (with ATOMIC_REQUESTS the view needs "
                 "@transaction.non_atomic_requests)"
             )
+
+
+def refuse_inside_dependency(txn: TransactionState) -> None:
+    """Raise UsageError if a ``def`` generator that FastAPI runs as a dependency is about to begin a block.
+
+    FastAPI runs it in a copy of the request's context, so the path operation could not see the block.
+    """
+    if "fastapi" not in sys.modules or current.is_outside():
+        return
+    has_generator, frame = False, inspect.currentframe()
+    while frame is not None:
+        module = frame.f_globals.get("__name__", "")
+        if frame.f_code.co_flags & inspect.CO_GENERATOR:
+            has_generator = True
+        elif has_generator and module.startswith("anyio."):
+            raise UsageError(
+                f"transaction {txn.gtid} is in a `def` dependency, which FastAPI hides from the path operation, so "
+                "other blocks and statements would not share its outcome; use transactions.fastapi.transactional"
+            )
+        elif module != "contextlib" and not module.startswith("quorate."):
+            return
+        frame = frame.f_back
 
 
 def is_in_test_case(wrapper: Any) -> bool:

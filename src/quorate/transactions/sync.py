@@ -30,7 +30,6 @@ from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
-from quorate.transactions.engine import ABORTED, COMMITTED, ENDED
 from quorate.transactions.errors import AbortedError
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.framework_api import DJANGO, SQLALCHEMY, framework_of
@@ -38,6 +37,7 @@ from quorate.transactions.participants.database import DEFAULT_OPTIONS, BranchOp
 from quorate.transactions.participants.kv import SyncKv
 from quorate.transactions.protocol.records import DecisionRecord, amended
 from quorate.transactions.protocol.recovery import SweepReport
+from quorate.transactions.state import State
 
 if TYPE_CHECKING:
     from quorate.transactions.django import AtomicBlock
@@ -114,7 +114,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         self._reopen(even_if_closed=True)
         self.executor.run(self.engine.check())
         with self._lock:
-            self._sweeping = self.engine.sweep_every is not None
+            self._sweeping = self.engine.sweeper.every is not None
             self._wake_helper()
 
     def close(self) -> None:
@@ -215,8 +215,8 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             if closing:
                 return
             if self._sweeping and time.monotonic() >= sweep_at:
-                self._guarded("the recovery sweep failed", lambda: self.executor.run(self.engine.sweep()))
-                sweep_at = time.monotonic() + (self.engine.sweep_every or 0.0)
+                self._guarded("the recovery sweep failed", lambda: self.executor.run(self.engine.sweeper.sweep()))
+                sweep_at = time.monotonic() + (self.engine.sweeper.every or 0.0)
 
     def _write_completed(self, records: list[DecisionRecord]) -> None:
         self.executor.run(self._amend(records))
@@ -239,7 +239,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             QuorateError: The decision log is unavailable.
         """
         self._reopen()
-        return self.executor.run(self.engine.sweep_now())
+        return self.executor.run(self.engine.sweeper.sweep_now())
 
     def acknowledge(self, transactions: Iterable[str] | None, reason: str) -> list[str]:
         """Clear the reports of heuristic outcomes, like ``txn resolve --acknowledge``. Check or repair the data first.
@@ -315,7 +315,7 @@ class Transaction(BaseTransaction):
             elif self._must_roll_back():
                 self._txn.cause = failure
                 self.rollback()
-            elif self.state == ABORTED:
+            elif self.state == State.ABORTED:
                 if self._enlisted is not None:
                     self._enlisted.abandon()
                 self._conclude()
@@ -374,12 +374,12 @@ class Transaction(BaseTransaction):
 
         The application's thread calls this after the transaction has ended.
         """
-        if self._txn.state not in ENDED:
+        if not self._txn.state.has_ended:
             return
         hooks = self._txn.due_hooks()
         blocks, self._blocks = self._blocks, []
         for block in blocks:
-            hooks += block.leave(self._txn.state == COMMITTED)
+            hooks += block.leave(self._txn.state == State.COMMITTED)
         for hook in hooks:
             try:
                 refuse_coroutine(hook(), hook, "quorate.transactions.Coordinator")

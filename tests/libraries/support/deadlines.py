@@ -40,7 +40,7 @@ def coordinator_clock(shift: float = 0.0) -> Iterator[Clock]:
     clock = Clock(shift)
     module = SimpleNamespace(**vars(time) | {"time": clock.time})
     with ExitStack() as patches:
-        for name in ("engine", "executors.blocking", "executors.aio"):
+        for name in ("engine", "lifecycle", "sweeper", "executors.blocking", "executors.aio"):
             patches.enter_context(patch(f"quorate.transactions.{name}.time", module))
         yield clock
 

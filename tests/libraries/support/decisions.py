@@ -9,7 +9,9 @@ from tests.libraries.support.bank import Bank
 from tests.support.limits import TIMEOUT_S
 
 from quorate.transactions.executors.blocking import BlockingExecutor
+from quorate.transactions.protocol import retention
 from quorate.transactions.protocol.decision_log import all_records
+from quorate.transactions.protocol.flow import invoke
 from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.sync import Transaction
 
@@ -56,3 +58,11 @@ def stored_records(coordinator: Any) -> list[DecisionRecord]:
     """Return all records, settled or not. The log must be a blocking one."""
     found: list[DecisionRecord] = BlockingExecutor().run(all_records(coordinator.engine.log))
     return found
+
+
+def lower_keep(coordinator: Any, seconds: float) -> None:
+    """Let a blocking coordinator delete decisions early, as if no service had ever asked for a longer ``keep``."""
+    log, run, key = coordinator.engine.log, coordinator.executor.run, (retention.OWNER, retention.NAME)
+    if register := run(invoke("read", log, log.read_register, *key)):
+        assert run(invoke("write", log, log.write_register, *key, register.version, b"[]"))
+    coordinator.engine.sweeper.keep = seconds

@@ -104,6 +104,7 @@ class ReplicatedPostgres(Replicated):
     def __init__(self, stack: ExitStack, folder: Path, mode: str) -> None:
         super().__init__(stack, folder, mode, Postgres(folder / "primary", {"wal_keep_size": "256MB"}))
         self.query("create user app; alter default privileges grant all on tables to app")
+        self.query("create schema quorate authorization app")
         user = "app" if mode in (SYNCHRONOUS, ASYNCHRONOUS) else "postgres"
         self.conninfo = f"host=127.0.0.1 port={self.address.port} user={user} dbname=postgres"
         if mode == POINT_IN_TIME:

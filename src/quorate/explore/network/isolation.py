@@ -32,7 +32,7 @@ class IsolationError(UsageError):
 
 
 class Protection(NamedTuple):
-    """What the commands must leave alone, besides the machine's ports."""
+    """The things that the commands must leave alone, besides the machine's ports."""
 
     allowed_sockets: Sequence[str]
     """Patterns for the machine's Unix sockets that they may use."""

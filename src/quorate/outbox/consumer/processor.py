@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 from uuid import uuid4
 
+from quorate.errors import UsageError
 from quorate.optimistic.attempts import WatchedAttempt
 from quorate.optimistic.ownership import declaring
 from quorate.optimistic.retry import Retry, repeat
@@ -23,9 +24,11 @@ from quorate.outbox.consumer.claims import EndedTransactionError, claim_of
 from quorate.outbox.consumer.dead_letters import DeadLetters
 from quorate.outbox.consumer.event import Event, span
 from quorate.outbox.consumer.transactions import Transaction, Transactions
+from quorate.outbox.dialects import dialect_of
 from quorate.outbox.inbox import Expiry
 from quorate.sql import current
 from quorate.sql.drivers import class_names
+from quorate.sql.versions import why_newer
 
 log = logging.getLogger(__name__)
 
@@ -69,6 +72,7 @@ class Processor:
     ) -> None:
         self._transactions = transactions
         self._group, self._expiry, self._handler, self._is_async = group, expiry, handler, is_async
+        self._has_checked_versions = False
         self._unblocked: dict[tuple[str, int], int] = {}
         """For each partition, the offset of an event that is known to have no dead letter before it."""
         is_generator = inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler)
@@ -123,6 +127,7 @@ class Processor:
 
     async def apply_in_order(self, event: Event) -> None:
         """Apply a new event, or store it behind the dead letters of its key. Raises HandlerError."""
+        await self._check_versions()
         partition = (event.topic, event.partition)
         is_unblocked = self._unblocked.pop(partition, None) == event.offset
         if not is_unblocked and event.key is not None:
@@ -161,8 +166,17 @@ class Processor:
     @asynccontextmanager
     async def dead_letters(self) -> AsyncIterator[DeadLetters]:
         """Read the dead letters in a transaction of their own, so that no handler gets its snapshot."""
+        await self._check_versions()
         async with self._transactions.begin() as transaction:
             yield DeadLetters(transaction.adapter, self._group)
+
+    async def _check_versions(self) -> None:
+        if not self._has_checked_versions:
+            async with self._transactions.begin() as transaction:
+                rows = await transaction.adapter.fetch(dialect_of(transaction.adapter.vendor).versions)
+            if why := why_newer(row.values() for row in rows):
+                raise UsageError(why)
+            self._has_checked_versions = True
 
     async def _handle(self, transaction: Transaction, event: Event) -> None:
         async with transaction.lend() as connection:

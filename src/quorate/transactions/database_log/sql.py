@@ -17,6 +17,7 @@ from typing import Any
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.sql.session import Session, StatementResult
+from quorate.sql.versions import comments_in_mysql, comments_in_postgres
 from quorate.transactions.participants.database import LOCK_TIMEOUT, DatabaseParticipant
 from quorate.transactions.participants.postgres import DURABLE, VOTE_IN_PROCEDURE, PostgresParticipant
 from quorate.transactions.participants.postgres_witnesses import CREATE_SCHEMA, GRANT_SCHEMA, SCHEMA, SCHEMA_LOCK
@@ -63,6 +64,10 @@ class Dialect(ABC):
     @abstractmethod
     def count(self, session: Session, what: str, update: str) -> Flow[int]:
         """Run an update, and return the number of rows that it has changed."""
+
+    @abstractmethod
+    def comments(self, session: Session) -> Flow[StatementResult]:
+        """Return the rows for ``sql.versions.why_newer``."""
 
     @abstractmethod
     def exists(self, session: Session) -> Flow[bool]:
@@ -113,6 +118,7 @@ class PostgresDialect(Dialect):
         self.decisions, self.registers, self._horizon, self._procedure = (
             f"{SCHEMA}.{name}" for name in (DECISIONS, REGISTERS, HORIZON, PROCEDURE)
         )
+        self._is_procedure = f"oid = to_regproc('{self._procedure}') and prokind = 'p'"
         database.never_prepares()
 
     def text(self, value: str) -> str:
@@ -132,12 +138,16 @@ class PostgresDialect(Dialect):
     def count(self, session: Session, what: str, update: str) -> Flow[int]:
         return int((yield from self.run(session, what, update)).tag.rpartition(" ")[2])
 
+    def comments(self, session: Session) -> Flow[StatementResult]:
+        query = comments_in_postgres(self.decisions, self.registers)
+        return self._database.execute_on_primary(session, "check the log's version", query)
+
     def exists(self, session: Session) -> Flow[bool]:
         result = yield from self._database.execute_on_primary(
             session,
             "check the log",
             f"select num_nonnulls(to_regclass('{self.decisions}'), to_regclass('{self.registers}'), "
-            f"to_regclass('{self._horizon}'), to_regproc('{self._procedure}')) = 4",
+            f"to_regclass('{self._horizon}'), (select 1 from pg_proc where {self._is_procedure})) = 4",
         )
         return bool(result.rows[0][0] == "t")
 
@@ -150,6 +160,9 @@ class PostgresDialect(Dialect):
             f'create table if not exists {self.registers} (name text collate "C" primary key, '
             "version bigint not null, value bytea not null)",
             f"create sequence if not exists {self._horizon}",
+            # An earlier version has a function of the same name.
+            f"do $$ begin if not exists (select from pg_proc where {self._is_procedure}) then "
+            f"drop function if exists {self._procedure}; end if; end $$",
             # Use a procedure, because the server caches its query plans with every driver and behind a pooler.
             f"create or replace procedure {self._procedure}(bigint, text, text, int, int, text, bigint) "
             f"language plpgsql as $$ declare effects text := concat({VOTE_IN_PROCEDURE}, "
@@ -216,6 +229,10 @@ class XaDialect(Dialect):
 
     def count(self, session: Session, what: str, update: str) -> Flow[int]:
         return int((yield from self.run(session, what, update, "SELECT ROW_COUNT()")).rows[0][0])
+
+    def comments(self, session: Session) -> Flow[StatementResult]:
+        query = comments_in_mysql(DECISIONS, REGISTERS, schema=self.text(self._database.database))
+        return self.run(session, "check the log's version", query)
 
     def exists(self, session: Session) -> Flow[bool]:
         result = yield from self.run(

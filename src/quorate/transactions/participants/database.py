@@ -15,7 +15,7 @@ from quorate.transactions.errors import BranchEndedError, ConfigurationError, Co
 from quorate.transactions.gtid import check_name
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import RUNNING, Flow
-from quorate.transactions.protocol.participant import Branch, ReplicatedParticipant
+from quorate.transactions.protocol.participant import Branch, MarkedParticipant
 
 AnyBranch = TypeVar("AnyBranch", bound="ActiveBranch")
 LOCK_TIMEOUT = 2 * SECOND
@@ -88,7 +88,7 @@ class FrameworkSettings(Protocol):
         """Point the participant at the current database for a coordinator that is opening. Return the location."""
 
 
-class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
+class DatabaseParticipant(MarkedParticipant, Generic[AnyBranch]):
     """A SQL database as a participant.
 
     Args:

@@ -309,7 +309,9 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         """The sessions on which ``_PREPARE_QUERIES`` has run."""
         self._setup = PostgresSetup(self.name, self._execute, self._execute_pooled)
         self._history = History(self._execute_pooled)
+        self._table = PostgresWitnesses(self.name, self.pool, self.execute_on_primary)
         self._witnesses: PostgresWitnesses | None = None
+        """The table, if branches write witness rows."""
 
     def check_server(self) -> Flow[None]:
         yield from super().check_server()
@@ -748,7 +750,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     # ---- Witness rows
 
     def keep_witnesses(self) -> None:
-        self._witnesses = PostgresWitnesses(self.name, self.pool, self.execute_on_primary)
+        self._witnesses = self._table
 
     def witnesses(self, space: str, since: float) -> Flow[dict[Gtid, Outcome]]:
         if self._witnesses is None:
@@ -760,6 +762,12 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             yield from self._witnesses.tidy(before, space)
 
     # ---- Replication
+
+    def marks(self, series: str) -> Flow[list[int]]:
+        return self._table.marks(series)
+
+    def mark(self, series: str, new: int, old: Sequence[int]) -> Flow[None]:
+        return self._table.mark(series, new)
 
     def execute_on_primary(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
         """Execute statements on a pooled session, as one durable transaction at READ COMMITTED.

@@ -4,12 +4,15 @@ PostgreSQL forgets the name of a branch when it ends. That is a problem if the d
 where a failover can lose decisions. In that case, each branch inserts a *witness row* with its name, as the branches of
 MariaDB and MySQL do. The row exists only if the branch has committed, so recovery can use it to find lost decisions
 (``database_log.losses``).
+
+The table also holds the marks of ``protocol.marks``, negated, so that they sort before all deadlines.
 """
 
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from quorate.sql.session import Session, SqlError, StatementResult
+from quorate.sql.versions import comments_in_postgres, why_newer
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.pool import Pool
@@ -42,6 +45,7 @@ _PROBE = (
     f"insert into {TABLE} select * from {TABLE} where false",
     f"delete from {TABLE} where false",
 )
+_MARK_LOCK = int.from_bytes(b"quorate?")
 _MISSING = ("3F000", "42P01", "42883")
 _DENIED = "42501"
 
@@ -61,7 +65,8 @@ class PostgresWitnesses:
     def check(self) -> Flow[None]:
         """Make the table ready for branches, once. Raises ConfigurationError."""
         if not self._checked:
-            yield from self._run("check the witness table")
+            if why := why_newer((yield from self._run("check the witness table", comments_in_postgres(TABLE)))):
+                raise ConfigurationError(f"{self._name}: {why}")
             self._checked = True
 
     def insert(self, gtid: Gtid) -> str:
@@ -81,7 +86,26 @@ class PostgresWitnesses:
 
     def tidy(self, before: float, space: str) -> Flow[None]:
         """Delete the space's rows with a deadline before ``before``. Those of prepared branches are not visible."""
+        yield from self.check()
         yield from self._run("tidy", f"delete from {TABLE} where until < {round(before * 1000)} and {self._own(space)}")
+
+    def marks(self, series: str) -> Flow[list[int]]:
+        yield from self.check()
+        rows = yield from self._run("marks", f"select -until from {TABLE} where until < 0 and {self._marks(series)}")
+        return [int(mark) for (mark,) in rows]
+
+    def mark(self, series: str, new: int) -> Flow[None]:
+        # The server keeps waiting for a standby after the client has given up. The lock prevents such waiting sessions
+        # from piling up.
+        yield from self._run(
+            "mark",
+            f"select where pg_advisory_xact_lock({_MARK_LOCK}) is null",
+            f"delete from {TABLE} where until between {-new} and -1 and {self._marks(series)}",
+            f"insert into {TABLE} values ({-new}, '{series}', '{self._name}')",
+        )
+
+    def _marks(self, series: str) -> str:
+        return f"gtid = '{series}' and branch = '{self._name}'"
 
     def _own(self, space: str) -> str:
         return f"gtid > 'q.{space}.' and gtid < 'q.{space}/' and branch = '{self._name}'"

@@ -69,8 +69,11 @@ _NOT_INSERTED = ("1142", "1143", "1399", NO_SUCH_TABLE)
 _NOT_UNDERSTOOD = ("1064", "1305", "1370")
 _NO_SUCH_THREAD = "1094"
 STATEMENT_MAX = 200
-BRANCH_ROW, FENCE_ROW, ALONE_ROW = 0, 1, 2
-"""The kinds of witness rows: of a two-phase branch, of a fence, and of a one-phase commit."""
+BRANCH_ROW, FENCE_ROW, ALONE_ROW, MARK_ROW = 0, 1, 2, 3
+"""The kinds of witness rows: of a two-phase branch, of a fence, of a one-phase commit, and of a mark.
+
+A mark (``protocol.marks``) is stored negated, so that it sorts before all deadlines.
+"""
 ALONE_RETENTION = 3 * CLOCK_SKEW_MAX
 """How long the witness row of a one-phase commit is kept after the deadline, by the server's clock.
 
@@ -556,13 +559,34 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         )
         if not result.rows:
             return
+        yield from self._one_at_a_time("confirm", self._empty_commit("confirm", "confirm"))
+
+    def marks(self, series: str) -> Flow[list[int]]:
+        query = f"SELECT -until FROM {self._table} WHERE until < 0 AND {self._marks(series)}"
+        return [int(mark) for (mark,) in (yield from self._on_source("marks", query, ignore=(NO_SUCH_TABLE,))).rows]
+
+    def mark(self, series: str, new: int, old: Sequence[int]) -> Flow[None]:
+        # IGNORE lets the pool repeat the request after a lost response.
+        row = f"{-new}, {literal(series)}, {literal(self.name)}, {MARK_ROW}"
+        insert = f"INSERT IGNORE INTO {self._table} VALUES ({row})"
+        # Delete by key, because a range would also wait for the next row, which a prepared branch may have locked.
+        deletes = [f"DELETE FROM {self._table} WHERE until = {-mark} AND {self._marks(series)}" for mark in old]
+        return self._one_at_a_time("mark", self._replicated("START TRANSACTION", insert, *deletes, "COMMIT"))
+
+    def _marks(self, series: str) -> str:
+        return f"gtrid = {literal(series)} AND branch = {literal(self.name)}"
+
+    def _one_at_a_time(self, what: str, transaction: Sequence[str]) -> Flow[None]:
+        """Run a transaction of recovery.
+
+        The server keeps waiting for the replica even after the client has given up. The lock prevents such waiting
+        sessions from piling up.
+        """
         yield from self.check_server()
-        # The server keeps waiting for the replica even after the client has given up. The lock prevents such waiting
-        # sessions from piling up.
         yield from self._on_source(
-            "confirm",
+            what,
             self._fail_if("GET_LOCK('quorate confirm', 2) IS NOT TRUE", "a commit is waiting for the replica"),
-            *self._empty_commit("confirm", "confirm"),
+            *transaction,
             "DO RELEASE_LOCK('quorate confirm')",
         )
 

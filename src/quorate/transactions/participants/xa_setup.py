@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.sql.session import Session, SqlError, StatementResult
+from quorate.sql.versions import comments_in_mysql, why_newer
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.participants.pool import Pool
@@ -189,12 +190,11 @@ class XaSetup(ABC):
 
     def _check_witness(self) -> Flow[None]:
         try:
-            there = yield from self._execute_pooled(
-                f"SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = {self._schema} AND TABLE_NAME "
-                "= 'quorate_txn'",
-                "look for the witness table",
-            )
-            if not int(there.rows[0][0]):
+            query = comments_in_mysql("quorate_txn", schema=self._schema)
+            there = yield from self._execute_pooled(query, "look for the witness table")
+            if why := why_newer(there.rows):
+                raise ConfigurationError(f"{self._name}: {why}")
+            if not there.rows:
                 yield from self._execute_pooled(
                     f"CREATE TABLE IF NOT EXISTS {self._table} (until BIGINT NOT NULL, gtrid VARBINARY(64) NOT NULL, "
                     "branch VARBINARY(64) NOT NULL, "

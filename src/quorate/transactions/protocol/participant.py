@@ -321,6 +321,18 @@ class ReplicatedParticipant(Participant):
         """Return once the synchronous replicas have all commits that are visible now. Otherwise wait, or raise."""
 
 
+class MarkedParticipant(ReplicatedParticipant):
+    """A participant that stores *marks*, by which recovery notices a restore from a backup of any age."""
+
+    @abstractmethod
+    def marks(self, series: str) -> Any:
+        """Return the marks of a series, as a sequence of positive integers."""
+
+    @abstractmethod
+    def mark(self, series: str, new: int, old: Sequence[int]) -> Any:
+        """Store ``new`` and delete ``old``, atomically, and as durably as a commit."""
+
+
 class LogBackedParticipant(Participant):
     """A participant that keeps state in the registers of the decision log, because its system has no place for it."""
 

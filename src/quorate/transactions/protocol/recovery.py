@@ -11,7 +11,7 @@ and stays prepared (``enrollments``).
 Recovery also checks in the other direction. For every COMMIT, it queries the participants that are not known to have
 applied it, which detects a branch that a participant has lost. Before an ABORT is closed, it queries all participants,
 in case an operator has committed a branch by hand. After a failover, finished decisions are checked again
-(``incarnations``).
+(``incarnations``). ``marks`` reveal the losses whose decisions are no longer there.
 
 Safety depends only on the compare-and-set and the horizon. Clocks determine only when an abort is tried, and how long
 records are kept. A wrong clock makes transactions abort early or late, but cannot break atomicity.
@@ -25,7 +25,7 @@ from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.protocol import incarnations
+from quorate.transactions.protocol import incarnations, marks
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
 from quorate.transactions.protocol.decision_log import PAGE, TOO_LATE, DecisionLog
 from quorate.transactions.protocol.enrollments import UNKNOWN_ENROLLMENT, OrphanCheck
@@ -34,6 +34,7 @@ from quorate.transactions.protocol.participant import (
     Branch,
     IncompleteListError,
     LogBackedParticipant,
+    MarkedParticipant,
     Outcome,
     Participant,
     Prepared,
@@ -42,6 +43,7 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord, amen
 from quorate.transactions.protocol.timings import (
     AHEAD_MAX,
     GRACE,
+    QUERY_TIMEOUT,
     RESOLVED_RETENTION,
     RETENTION,
     RETIRED_AFTER,
@@ -70,6 +72,7 @@ class SweepReport:
         unknown: The (gtid, participant) pairs for which it is not known whether the decision was applied.
         undetermined: Those of ``unknown`` that need an operator, because waiting has not helped.
         rechecked: The findings at the participants whose server has restarted, failed over or been restored.
+        restores: The new reports of databases or of a log that went back in time (``marks``).
         unreadable: The keys of the decision log that hold no valid record.
         forgotten: The number of old records that were deleted.
     """
@@ -85,6 +88,7 @@ class SweepReport:
         self.unknown: list[tuple[str, str]] = []
         self.undetermined: list[tuple[str, str]] = []
         self.rechecked = incarnations.Findings()
+        self.restores: list[DecisionRecord] = []
         self.unreadable: list[str] = []
         self.unresolved: list[tuple[str, str, str]] = []
         self.forgotten = 0
@@ -145,6 +149,7 @@ def sweep(
         known[record.gtid] = amended(known.get(record.gtid, record), heuristic=record.heuristic)
         report.add_heuristic(record.gtid, name, record.heuristic[name])
     yield from _verify_decisions(context)
+    yield from _advance_marks(space, context)
     report.unresolved = [
         (record.gtid.text, participant, what)
         for record in known.values()
@@ -412,6 +417,23 @@ def _outcome(participant: Participant, branch: Branch) -> Flow[Outcome | None]:
     )
     found: Outcome | None = result.value if isinstance(result, Done) else None
     return found
+
+
+def _advance_marks(space: str, context: _Context) -> Flow[None]:
+    """Mark each database. A failure counts as unreachable, so that no decision is deleted in this sweep."""
+    log, report = context.log, context.report
+    marked = [
+        one
+        for name, one in context.participants.items()
+        if isinstance(one, MarkedParticipant) and one is not log.last_resource and name not in report.unreachable
+    ]
+    results = yield from gather([marks.advance(one, log, space, context.by) for one in marked], QUERY_TIMEOUT / SECOND)
+    for participant, result in zip(marked, results, strict=True):
+        if isinstance(result, Failed):
+            report.unreachable[participant.name] = f"it cannot be checked for a restore: {describe(result.error)}"
+        elif result.value is not None:
+            report.restores.append(result.value)
+            context.known[result.value.gtid] = result.value
 
 
 def _forget(

@@ -25,11 +25,11 @@ from sqlalchemy.util import await_only, greenlet_spawn
 from quorate.errors import UsageError
 from quorate.optimistic import AfterCommitError
 from quorate.sql.current import Outside
-from quorate.transactions.engine import COMMITTED, OPEN
 from quorate.transactions.errors import ConnectionBrokenError, HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.sqlalchemy.reads import end_reads
 from quorate.transactions.sqlalchemy.scope import KEY, Scope, enlistment_of, names_of
+from quorate.transactions.state import State
 
 _UNAVAILABLE = ("08", "53", "57P")
 """The prefixes of the SQLSTATEs with which PostgreSQL temporarily refuses a connection."""
@@ -166,7 +166,7 @@ class EnlistedResources:
         except BaseException as error:
             self.abandon()
             # Do not raise a listener's own error, because the caller would take it for a rollback.
-            if scope.state == COMMITTED and isinstance(error, Exception):
+            if scope.state == State.COMMITTED and isinstance(error, Exception):
                 raise AfterCommitError(f"{scope.transaction.gtid} was committed, but a hook has failed") from error
             raise
         self._part()
@@ -197,7 +197,7 @@ class EnlistedResources:
             session.commit()
         except exc.SQLAlchemyError:
             root = session.get_transaction()
-            if scope.state != COMMITTED or root is None or not any(one.invalidated for one in root.connections):
+            if scope.state != State.COMMITTED or root is None or not any(one.invalidated for one in root.connections):
                 raise
             # The branches are committed, but the Session cannot finish on a lost connection. Unlike a rollback, this
             # keeps its new objects, and runs its ``after_commit`` listeners.
@@ -212,7 +212,7 @@ class EnlistedResources:
         try:
             scope.wait(scope.transaction.end_by_commit())
         except (NotYetAppliedError, HeuristicOutcomeError) as error:
-            if scope.state != COMMITTED:
+            if scope.state != State.COMMITTED:
                 raise
             self._deferred_error = error
 
@@ -226,7 +226,7 @@ class EnlistedResources:
         scope.ending = True
         scope.next = None
         try:
-            if scope.state in OPEN:
+            if scope.state.is_open:
                 scope.wait(scope.transaction.end_by_rollback())
         finally:
             for session, _ in self._sessions:

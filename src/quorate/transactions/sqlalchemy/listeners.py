@@ -16,9 +16,9 @@ from sqlalchemy import event
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransaction
 
-from quorate.transactions.engine import ACTIVE
 from quorate.transactions.savepoints import Savepoint
 from quorate.transactions.sqlalchemy.scope import KEY, Scope, names_of
+from quorate.transactions.state import State
 
 
 class _Block(NamedTuple):
@@ -122,7 +122,7 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
     if scope is None:
         return
     block = _blocks.pop(transaction, None)
-    if block is not None and scope.state == ACTIVE:
+    if block is not None and scope.state == State.ACTIVE:
         _roll_back(scope, session, block)
     if transaction.parent is None and not scope.ending:
         # Even without a connection, the Session may have dropped objects that were not flushed yet.

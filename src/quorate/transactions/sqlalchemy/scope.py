@@ -19,11 +19,12 @@ from quorate.sql import session as sessions
 from quorate.sql.current import Outside
 from quorate.sql.session import Session
 from quorate.sql.sqlalchemy import ENLISTED
-from quorate.transactions.engine import COMMITTING, OPEN, PREPARED, database_of
+from quorate.transactions.engine import database_of
 from quorate.transactions.errors import AbortedError, BranchEndedError, ConfigurationError, ParticipantError
 from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.protocol.commit import EnlistedBranch, abort
 from quorate.transactions.protocol.flow import Failed, Flow, Value
+from quorate.transactions.state import State
 from quorate.transactions.statements import owners
 
 KEY = ENLISTED
@@ -53,7 +54,7 @@ class Scope:
         self.next: Callable[[], None] | None = None
 
     @property
-    def state(self) -> str:
+    def state(self) -> State:
         return self.transaction._txn.state
 
     def wait(self, found: Any) -> Any:
@@ -99,7 +100,7 @@ class Scope:
 
     def bar(self, connection: Connection) -> None:
         """Make the connection's statements raise AbortedError until the transaction has ended."""
-        if self.state in OPEN:
+        if self.state.is_open:
             _barred[connection] = self
             if not event.contains(connection, "before_cursor_execute", _check_barred):
                 event.listen(connection, "before_cursor_execute", _check_barred)
@@ -125,7 +126,7 @@ class Scope:
 
         The transaction can then only abort, and its other connections are rolled back when it ends.
         """
-        if self.state not in OPEN:
+        if not self.state.is_open:
             return
         txn = self.transaction._txn
         self.doom(f"the connection of {enlisted.name} was ended separately")
@@ -199,7 +200,7 @@ class Enlistment:
             return
         connection.info.pop(KEY, None)
         self._restore_adapter()
-        if self.scope.state == COMMITTING or self._session.state() != sessions.IDLE:
+        if self.scope.state == State.COMMITTING or self._session.state() != sessions.IDLE:
             # Before the connection is closed, wake up any task that is waiting for a response.
             self._session.disconnect()
             connection.invalidate()
@@ -207,11 +208,11 @@ class Enlistment:
     def lost(self) -> None:
         """Handle SQLAlchemy's closing of the driver's connection."""
         state = self.scope.state
-        if state == COMMITTING:
+        if state == State.COMMITTING:
             # A commit whose caller was cancelled continues without this connection.
             self._session.disconnect()
-        elif state in OPEN:
-            if state != PREPARED:
+        elif state.is_open:
+            if state != State.PREPARED:
                 self.scope.doom(f"the connection of {self.enlisted.name} was lost")
             enlisted = self.enlisted
             enlisted.stray_end = enlisted.stray_end or database_of(enlisted).stray_end(enlisted.branch)
@@ -261,7 +262,7 @@ def _rollback(connection: Connection) -> None:
 
 
 def _check_barred(connection: Connection, *_: Any) -> None:
-    if (scope := _barred.get(connection)) is not None and scope.state in OPEN:
+    if (scope := _barred.get(connection)) is not None and scope.state.is_open:
         scope.check()
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from tests.libraries.compat.transactions.kafka_shop import Shop
 from tests.libraries.faults.transactions.test_failover import Standby, run
+from tests.libraries.support.decisions import lower_keep
 from tests.support.databases import Postgres as Server
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
@@ -27,7 +28,7 @@ def run_second_service(server: Server, space: str) -> None:
         with second.transaction(TIMEOUT_S) as tx:
             for name in ("home", "billing"):
                 tx.enlist(name).execute(f"insert into home values ('second {name}')")
-        second.engine.keep = -2 * TIMEOUT_S
+        lower_keep(second, -2 * TIMEOUT_S)
         wait_until(lambda: second.sweep().forgotten > 0, TIMEOUT_S, "the second service deletes its decision")
 
 

@@ -18,6 +18,7 @@ import psycopg
 import pymysql
 import pytest
 from tests.libraries.support.bank import Bank, until
+from tests.libraries.support.decisions import lower_keep
 from tests.libraries.support.replication import (
     ASYNCHRONOUS,
     LOSSY,
@@ -151,12 +152,14 @@ def test_transactions_in_every_phase(
         exposed.add(open_after.gtid)
         safe |= {commit_lost.gtid, open_before.gtid, transfer(coordinator)}
         monkeypatch.setattr(recovery, "_is_late", lambda *_: True)
-        coordinator.sweep()
+        restores = [record.gtid.text for record in coordinator.sweep().restores]
+        assert len(restores) == lossy
+        coordinator.acknowledge(restores, "the other reports name the transactions")
         report = coordinator.sweep()
         damaged = exposed if lossy else set()
         assert ledgers.entries() == ((safe | exposed) - damaged, safe | exposed)
         assert sorted(report.unresolved) == [(gtid, "failing", "rolled back") for gtid in sorted(damaged)]
-        assert {line.gtid for line in errors(caplog)} == damaged
+        assert {line.gtid for line in errors(caplog)} == {*damaged, *restores}
         assert (report.in_doubt, report.unknown, report.unreachable) == ([], [], {})
         assert "cannot show" not in caplog.text
         # Follow the runbook.
@@ -430,7 +433,7 @@ def test_crash_does_not_bring_back_a_branch_that_recovery_has_rolled_back(
         database.fail_over()
         database.query("set global innodb_flush_log_at_timeout = 2700")
         monkeypatch.setattr(recovery, "_is_late", lambda *_: True)
-        monkeypatch.setattr(coordinator.engine, "keep", -2 * TIMEOUT)
+        lower_keep(coordinator, -2 * TIMEOUT)
         assert coordinator.sweep().forgotten == 1
         database.fail_over()
         report = coordinator.sweep()

@@ -11,7 +11,7 @@ import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
 import asyncpg
 import pytest
 from tests.libraries.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
-from tests.libraries.support.decisions import decide_only, drop_database_logs, stored_records
+from tests.libraries.support.decisions import decide_only, drop_database_logs, lower_keep, stored_records
 from tests.support import snippets
 
 from quorate import transactions
@@ -455,7 +455,7 @@ def test_branch_is_still_shown_as_committed_after_its_witness_is_deleted(bank: B
         (bank.pg_run if home == "orders" else bank.my_run)(f"delete from {engine.log._sql.decisions}")
         assert coordinator.sweep().unresolved == [(gtid.text, home, MISSING)]
         execute(engine.log.amend([amended(one, done=True) for one in (execute(engine.log.read(gtid)), commit())]))
-        engine.keep = -2 * TRANSACTION_TIMEOUT
+        lower_keep(coordinator, -2 * TRANSACTION_TIMEOUT)
         assert coordinator.sweep().forgotten == 1
         assert execute(engine.participants[OTHER[home]].witnesses(engine.space, 0.0)) == {}
 
@@ -490,7 +490,7 @@ def test_branch_that_commits_after_the_first_sweep_is_reported(bank: Bank) -> No
         finish = decide_only(tx)
         old.engine.log.commits.clear()
         bank.my_run("delete from quorate_decisions")
-        old.executor.run(new.engine._losses.witnesses(new.engine.participants, "new"))
+        old.executor.run(new.engine.sweeper._losses.witnesses(new.engine.participants, "new"))
         finish()
         assert new.sweep().unresolved == [(tx.gtid, "stock", MISSING)]
 
@@ -524,7 +524,7 @@ def second_service(bank: Bank, home: str, space: str) -> Iterator[Coordinator]:
         with second.transaction() as tx:
             run(tx.enlist(home), OUT)
             run(tx.enlist("billing"), IN)
-        second.engine.keep = -2 * TRANSACTION_TIMEOUT
+        lower_keep(second, -2 * TRANSACTION_TIMEOUT)
         until(lambda: second.sweep().forgotten, "the second service raises the horizon")
         yield second
 
@@ -551,8 +551,8 @@ def test_second_service_does_not_hide_a_lost_decision(bank: Bank, home: str, evi
 @pytest.mark.slow
 def test_second_service_does_not_take_the_turn_to_sweep(bank: Bank) -> None:
     with coordinator_in(bank, "orders") as first, second_service(bank, "orders", first.engine.space) as second:
-        first.engine.sweep_every = second.engine.sweep_every = 3600.0
-        swept = [one.executor.run(one.engine.sweep()) is not None for one in (second, first, second, first)]
+        first.engine.sweeper.every = second.engine.sweeper.every = 3600.0
+        swept = [one.executor.run(one.engine.sweeper.sweep()) is not None for one in (second, first, second, first)]
         assert swept == [True, True, False, False]
 
 
@@ -570,7 +570,7 @@ def test_witness_rows_of_postgres(bank: Bank) -> None:
         orders, gtid = coordinator.engine.participants["orders"], tx._txn.gtid
         for before, space, left in ((0, "default", 1), (1, "other", 1), (1, "default", 0)):
             coordinator.executor.run(orders.tidy(gtid.deadline + before, space))
-            assert bank.pg_run("select gtid from quorate.quorate_txn") == [(tx.gtid,)] * left
+            assert bank.pg_run("select gtid from quorate.quorate_txn where until > 0") == [(tx.gtid,)] * left
 
 
 @pytest.mark.slow

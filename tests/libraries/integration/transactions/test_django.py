@@ -203,6 +203,13 @@ from shop.views import *
         assert (Order.objects.count(), Item.objects.using("stock").get().left) == (1, 8)
 
 
+class UnlistedTest(TestCase):
+    def test_alias_without_a_test_database(self):
+        with Coordinator(participant("default"), [participant("postgres")], sweep_every=None) as other:
+            with self.assertRaisesRegex(Exception, '"test_postgres" does not exist'), other.transaction() as tx:
+                tx.enlist("postgres")
+
+
 class CommitTest(TransactionTestCase):
     databases = SaleTest.databases
     test_sale = test_after_a_flush = SaleTest.test_sale
@@ -217,9 +224,9 @@ def test_with_the_mark():
 
 @pytest.mark.parametrize("runner", ["django", "pytest"])
 def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path, runner: str) -> None:
-    """The role is no superuser, and owns the test databases. The real ones do not exist. Both are PostgreSQL."""
+    """The role is no superuser, and owns the test databases. Of the real ones, only ``postgres`` exists."""
     server = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": bank.postgres.port, "USER": "dev"}
-    databases = {alias: {**server, "NAME": alias} for alias in ("default", "stock")}
+    databases = {alias: {**server, "NAME": alias} for alias in ("default", "stock", "postgres")}
     page = "guides/transactions/frameworks.md"
     (tmp_path / "shop").mkdir()
     for name, text in {
@@ -231,8 +238,8 @@ def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path, 
     }.items():
         (tmp_path / name).write_text(text.replace('space="shop"', f'space="shop", timeout={TRANSACTION_TIMEOUT}'))
     arguments, summary = {
-        "django": (["test", "--settings=settings", "--no-input"], "Ran 5 tests"),
-        "pytest": (["-p", "pytest_django.plugin", "--ds=settings", "shop/tests.py"], "6 passed"),
+        "django": (["test", "--settings=settings", "--no-input"], "Ran 6 tests"),
+        "pytest": (["-p", "pytest_django.plugin", "--ds=settings", "shop/tests.py"], "7 passed"),
     }[runner]
     bank.pg_run("create role dev login createdb")
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}

@@ -334,3 +334,31 @@ def test_connection_of_the_other_kind(bank: Bank, coordinator: Coordinator) -> N
     with bank.pg() as pg, bank.my() as my:
         asyncio.run(main())
     bank.check(moved=7)
+
+
+def test_block_that_a_def_dependency_would_hide_is_refused(bank: Bank, coordinator: Coordinator) -> None:
+    app = FastAPI()
+
+    def own_transaction() -> Iterator[Transaction]:
+        with coordinator.transaction() as tx:
+            yield tx
+
+    def pay() -> None:
+        with coordinator.transaction() as tx:
+            transfer(tx)
+
+    def pay_first() -> Iterator[None]:
+        pay()
+        yield
+
+    app.post("/hidden", dependencies=[Depends(own_transaction, scope="function")])(pay)
+    app.post("/closed", dependencies=[Depends(pay_first)])(pay)
+
+    async def request() -> None:
+        async with in_process(app) as client:
+            with pytest.raises(UsageError, match="FastAPI hides"):
+                await client.post("/hidden")
+            assert (await client.post("/closed")).status_code == 200
+
+    asyncio.run(request())
+    bank.check(moved=14)

@@ -8,6 +8,7 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 
+import asyncpg
 import psycopg
 import pymysql
 import pytest
@@ -515,3 +516,31 @@ def test_worker_that_one_block_has_started_serves_later_ones(bank: Bank, decisio
 
     asyncio.run(main())
     bank.check(moved=14)
+
+
+def test_inner_block_cannot_be_entered_outside(bank: Bank, coordinator: Coordinator) -> None:
+    with coordinator.transaction():
+        inner = coordinator.transaction()
+        with pytest.raises(UsageError, match="would join"), transactions.outside(), inner:
+            transfer(inner)
+    bank.check(moved=0)
+
+
+@pytest.mark.parametrize("connect", ["pg", "my"])
+def test_optimistic_block_on_a_second_connection_is_refused(bank: Bank, connect: str) -> None:
+    with getattr(bank, connect)() as outer, getattr(bank, connect)() as inner, optimistic.transaction(outer):
+        with pytest.raises(UsageError, match="in the same database"), optimistic.transaction(inner):
+            pass
+        with transactions.outside(), optimistic.transaction(inner):
+            inner.cursor().execute("select 1")
+
+
+def test_optimistic_block_on_a_second_connection_of_asyncpg_is_refused(bank: Bank) -> None:
+    async def nest() -> None:
+        url = bank.postgres.url.replace("+psycopg", "")
+        async with asyncpg.create_pool(url, min_size=2) as pool, pool.acquire() as outer, pool.acquire() as inner:
+            with pytest.raises(UsageError, match="in the same database"):
+                async with optimistic.transaction(outer), optimistic.transaction(inner):
+                    pass
+
+    asyncio.run(nest())

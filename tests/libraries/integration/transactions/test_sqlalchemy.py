@@ -387,9 +387,9 @@ def test_server_crash_after_the_decision(shop: Shop, monkeypatch: pytest.MonkeyP
         assert all(instance_state(found).expired for found in objects)
         server.start()
         shop.inject = lambda when, point: None
-        report = BlockingExecutor().run(shop.coordinator.engine.sweep_now())
+        report = BlockingExecutor().run(shop.coordinator.engine.sweeper.sweep_now())
         while not report.committed:
-            report = BlockingExecutor().run(shop.coordinator.engine.sweep_now())
+            report = BlockingExecutor().run(shop.coordinator.engine.sweeper.sweep_now())
         assert [participant for _, participant in report.committed] == [name]
         for engine in (shop.orders, shop.stock):
             # Discard pooled connections to the killed server.

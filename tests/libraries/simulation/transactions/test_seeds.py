@@ -120,9 +120,9 @@ def test_mysql_in_place_of_mariadb(seeds: range) -> None:
         assert not SIMULATION.run(seed, {"mysql": True, "kafka": False}).failure, seed
 
 
-@few_or_many("seeds", (7, 9, 10, 28, 72), range(25, 42))
+@few_or_many("seeds", (3, 7, 9, 19, 72), range(25, 42))
 def test_recovery_with_an_empty_or_old_log(seeds: Sequence[int]) -> None:
-    """With seed 28, recovery finds orphans, and a Kafka entry that has outlived its decision."""
+    """With seeds 3 and 19, recovery finds orphans."""
     orphaned = 0
     for seed in seeds:
         result = SIMULATION.run(seed, {"enabled": [*SIMULATION.options(seed)["enabled"], *LOG_FAULTS], "faults": 10})
@@ -148,7 +148,7 @@ def test_failovers_lose_no_branch_without_a_report(seeds: range) -> None:
         result = SIMULATION.run(seed, options)
         assert not result.failure, seed
         probes |= result.probes.keys()
-    assert {"failover: prepared again", "failover: lost and reported"} <= probes
+    assert {"failover: prepared again", "failover: lost and reported", "failover: noticed by a mark"} <= probes
 
 
 @few_or_many("seeds", range(1, 7), range(7, 200))

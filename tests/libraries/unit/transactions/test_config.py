@@ -72,8 +72,8 @@ def test_coordinator_is_built_from_file(tmp_path: Path) -> None:
     text = GOOD.replace("[[participants]]", "timeout = 2\nkeep = 5.5\n[[participants]]", 1)
     with Coordinator.from_file(written(tmp_path, text), sweep_every=None, keep=7.0) as coordinator:
         engine = coordinator.engine
-        assert (engine.space, engine.timeout, engine.keep) == ("shop", 2.0, 7.0)
-        assert engine.sweep_every is None
+        assert (engine.space, engine.timeout, engine.sweeper.keep) == ("shop", 2.0, 7.0)
+        assert engine.sweeper.every is None
         assert list(engine.participants) == ["orders", "stock", "inventory"]
 
 

@@ -11,7 +11,7 @@ from lab.simulation.transactions.run import SIMULATION
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.transactions.errors import UnknownBranchError, VotedNoError
 from quorate.transactions.participants.kafka import participant
-from quorate.transactions.participants.kafka.client import Client, Position, Producer, State
+from quorate.transactions.participants.kafka.client import BrokerState, Client, Position, Producer
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.participants.kafka.events import Event, Group, Offset
 from quorate.transactions.participants.kafka.participant import KafkaParticipant
@@ -72,9 +72,9 @@ def _commit_quietly(self: KafkaParticipant, branch: Branch) -> Flow[None]:
         yield from _commit_branch(self, branch)
 
 
-def _unreadable_means_aborted(self: Client, producer: Producer, position: Position, until: float) -> Flow[State]:
+def _unreadable_means_aborted(self: Client, producer: Producer, position: Position, until: float) -> Flow[BrokerState]:
     state = yield from _read_outcome(self, producer, position, until)
-    return State.ABORTED if state is State.SUPERSEDED else state
+    return BrokerState.ABORTED if state is BrokerState.SUPERSEDED else state
 
 
 def _commit_offsets_anonymously(
@@ -90,8 +90,8 @@ def _overlap(self: KafkaParticipant, active: Any, offsets: Sequence[Offset], unt
 
 def _abort_trusting_refusals(
     self: KafkaParticipant, producer: Producer, until: float
-) -> Flow[tuple[State, Producer | None]]:
-    return State.ABORTED, (yield from self._client.end(producer, False, until))
+) -> Flow[tuple[BrokerState, Producer | None]]:
+    return BrokerState.ABORTED, (yield from self._client.end(producer, False, until))
 
 
 _BASE: Final = {
@@ -122,7 +122,7 @@ KAFKA_BUGS: Final = (
     _bug(
         "fenced-means-aborted",
         "The errors 48, 49 and 90 of EndTxn count as proof of an abort.",
-        Patch(KafkaParticipant, "_investigate", _returning(State.ABORTED)),
+        Patch(KafkaParticipant, "_investigate", _returning(BrokerState.ABORTED)),
         "terminate",
         "die",
         "sleep",
@@ -137,7 +137,7 @@ KAFKA_BUGS: Final = (
     _bug(
         "partition-not-read",
         "The outcome is given up as unknown although a partition still shows it.",
-        Patch(Client, "read_outcome", _returning(State.SUPERSEDED)),
+        Patch(Client, "read_outcome", _returning(BrokerState.SUPERSEDED)),
         "terminate",
     ),
     _bug(

@@ -46,6 +46,8 @@ def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout:
         checkup.add("replication", ERROR, f"the server is {state}, expected the writable primary")
         return
     yield from database.check_server()
+    if prepares:
+        yield from database.marks("doctor")  # This checks the privileges on their table.
     slots = int(settings["max_prepared_transactions"])
     few = f"max_prepared_transactions is {slots}, expected max_open ({database.max_open}) for each process"
     add_warnings(

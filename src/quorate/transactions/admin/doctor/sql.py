@@ -52,5 +52,5 @@ def promise(checkup: Checkup, durable: bool, synchronous: bool | None, condition
     elif synchronous:
         checkup.promise(FAILOVER, True, f"no committed branch is lost, if {condition}")
     else:
-        message = "committed branches may be lost; recovery reports those that have a retained decision (see keep)"
+        message = "committed branches may be lost; recovery reports the loss, and names those within keep"
         checkup.promise(FAILOVER, False, message)

@@ -93,7 +93,7 @@ class Position(NamedTuple):
     offset: int
 
 
-class State(Enum):
+class BrokerState(Enum):
     """The state of a transaction in Kafka."""
 
     OPEN = "open"
@@ -107,10 +107,10 @@ class State(Enum):
 
 
 _ENDED = {
-    "PrepareCommit": State.COMMITTED,
-    "CompleteCommit": State.COMMITTED,
-    "PrepareAbort": State.ABORTED,
-    "CompleteAbort": State.ABORTED,
+    "PrepareCommit": BrokerState.COMMITTED,
+    "CompleteCommit": BrokerState.COMMITTED,
+    "PrepareAbort": BrokerState.ABORTED,
+    "CompleteAbort": BrokerState.ABORTED,
 }
 
 
@@ -303,7 +303,7 @@ class Client:
             return None
         return producer._replace(producer_id=response["producer_id"], epoch=response["producer_epoch"])
 
-    def describe(self, producer: Producer, until: float) -> Flow[State]:
+    def describe(self, producer: Producer, until: float) -> Flow[BrokerState]:
         """Return the transaction's state at its coordinator. Only OPEN and MISSING can be out of date."""
         name = producer.transactional_id
         message = {"transactional_ids": [name]}
@@ -317,14 +317,14 @@ class Client:
         except VotedNoError as error:
             if error.code != ErrorCode.TRANSACTIONAL_ID_NOT_FOUND.name:
                 raise
-            return State.MISSING
+            return BrokerState.MISSING
         if found["producer_id"] != producer.producer_id or found["producer_epoch"] > producer.epoch + 1:
-            return State.SUPERSEDED
+            return BrokerState.SUPERSEDED
         if found["producer_epoch"] <= producer.epoch:
-            return State.OPEN
-        return _ENDED.get(found["transaction_state"], State.SUPERSEDED)
+            return BrokerState.OPEN
+        return _ENDED.get(found["transaction_state"], BrokerState.SUPERSEDED)
 
-    def read_outcome(self, producer: Producer, position: Position, until: float) -> Flow[State]:
+    def read_outcome(self, producer: Producer, position: Position, until: float) -> Flow[BrokerState]:
         """Return the transaction's state as a read_committed consumer of one of its partitions sees it.
 
         The result is SUPERSEDED if the record is no longer there, or the topic may not be read.
@@ -333,18 +333,18 @@ class Client:
         try:
             found = yield from self._fetch((topic, index), offset, 1, _READ_COMMITTED, until)
         except VotedNoError:
-            return State.SUPERSEDED
+            return BrokerState.SUPERSEDED
         if found["last_stable_offset"] <= offset:
-            return State.OPEN
+            return BrokerState.OPEN
         aborted = found["aborted_transactions"] or ()
         if any((one["producer_id"], one["first_offset"]) == (producer.producer_id, offset) for one in aborted):
-            return State.ABORTED
+            return BrokerState.ABORTED
         # Check that the record still exists. Compaction removes a transaction from the list of aborted ones, but only
         # after it has removed the transaction's records.
         _, batch = next(batches.batches(found["records"] or b""), (0, None))
         if batch is None or not batch.count or batch.base_offset != offset or batch.producer_id != producer.producer_id:
-            return State.SUPERSEDED
-        return State.COMMITTED
+            return BrokerState.SUPERSEDED
+        return BrokerState.COMMITTED
 
     # ---- Reads
 

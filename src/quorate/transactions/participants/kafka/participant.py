@@ -30,11 +30,11 @@ from quorate.transactions.participants.kafka import entries
 from quorate.transactions.participants.kafka.client import (
     LAST_EPOCH,
     Address,
+    BrokerState,
     Client,
     FencedError,
     Position,
     Producer,
-    State,
     Transport,
 )
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
@@ -352,14 +352,14 @@ class KafkaParticipant(LogBackedParticipant):
     def _new_id(self) -> str:
         return self._transactional_id(self._unique())
 
-    def _abort(self, producer: Producer, until: float) -> Flow[tuple[State, Producer | None]]:
+    def _abort(self, producer: Producer, until: float) -> Flow[tuple[BrokerState, Producer | None]]:
         """Abort a Kafka transaction unless it has ended. Return its state, and the id's next transaction if known.
 
         Raises ParticipantError if it may still be open, as after a deposed coordinator's refusal.
         """
         following = yield from self._client.end(producer, False, until)
-        state = State.ABORTED if following is not None else (yield from self._client.describe(producer, until))
-        if state is State.OPEN:
+        state = BrokerState.ABORTED if following is not None else (yield from self._client.describe(producer, until))
+        if state is BrokerState.OPEN:
             raise ParticipantError(f"Kafka refuses to abort {producer.transactional_id}, and shows no outcome yet")
         return state, following
 
@@ -495,30 +495,34 @@ class KafkaParticipant(LogBackedParticipant):
         if following is not None:
             return (yield from self._finish(branch, entry, Status.COMMITTED, following))
         state = yield from self._investigate(branch, entry, until)
-        if state is State.COMMITTED:
+        if state is BrokerState.COMMITTED:
             return (yield from self._finish(branch, entry, Status.COMMITTED, None))
         # A branch without events needs no proof of an abort, because committing offsets twice is harmless.
-        if entry.events is not None and (state is State.ABORTED or not entry.events):
+        if entry.events is not None and (state is BrokerState.ABORTED or not entry.events):
             return (yield from self._republish(entry, until))
-        status = Status.LOST if state is State.ABORTED else Status.UNKNOWN
+        status = Status.LOST if state is BrokerState.ABORTED else Status.UNKNOWN
         following = (yield from self._client.end(_producer(entry), False, until)) if status is Status.LOST else None
         return (yield from self._write(entry._replace(status=status, producer=following)))
 
-    def _investigate(self, branch: Branch, entry: IdEntry, until: float) -> Flow[State]:
+    def _investigate(self, branch: Branch, entry: IdEntry, until: float) -> Flow[BrokerState]:
         """Find out how a Kafka transaction ended, after EndTxn failed to commit it. Raise if it may still be open."""
         producer = _producer(entry)
         state = yield from self._client.describe(producer, until)
-        if state in (State.SUPERSEDED, State.MISSING):
+        if state in (BrokerState.SUPERSEDED, BrokerState.MISSING):
             current = yield from self._find(branch)
             if current is None or current.version != entry.version:
                 raise _ChangedError(entry)
             position = entry.position if entry.attempt > 1 else _position(branch.token)
-            seen = State.SUPERSEDED
+            seen = BrokerState.SUPERSEDED
             if position is not None:
                 seen = yield from self._client.read_outcome(producer, position, until)
             timed_out = now() > entry.at + producer.timeout_ms / 1000
-            state = State.OPEN if seen is State.SUPERSEDED and state is State.MISSING and not timed_out else seen
-        if state is State.OPEN:
+            state = (
+                BrokerState.OPEN
+                if seen is BrokerState.SUPERSEDED and state is BrokerState.MISSING and not timed_out
+                else seen
+            )
+        if state is BrokerState.OPEN:
             raise ParticipantError(f"Kafka refuses to commit {producer.transactional_id}, and shows no outcome yet")
         return state
 
@@ -565,7 +569,7 @@ class KafkaParticipant(LogBackedParticipant):
 
     def _roll_back(self, branch: Branch, entry: IdEntry) -> Flow[IdEntry]:
         state, following = yield from self._abort(_producer(entry), _soon())
-        status = Status.COMMITTED if state is State.COMMITTED else Status.ABORTED
+        status = Status.COMMITTED if state is BrokerState.COMMITTED else Status.ABORTED
         return (yield from self._finish(branch, entry, status, following))
 
     def _finish(self, branch: Branch, entry: IdEntry, status: Status, following: Producer | None) -> Flow[IdEntry]:
@@ -613,7 +617,7 @@ class KafkaParticipant(LogBackedParticipant):
         """Return True if an unfinished entry's branch has committed at the first attempt."""
         if entry.attempt > 1:
             return False
-        return (yield from self._client.describe(_producer(entry), _soon())) is State.COMMITTED
+        return (yield from self._client.describe(_producer(entry), _soon())) is BrokerState.COMMITTED
 
     def _have_committed(self, unfinished: Sequence[IdEntry]) -> Flow[list[Done[bool] | Failed]]:
         results: list[Done[bool] | Failed] = []

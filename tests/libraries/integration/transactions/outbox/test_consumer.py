@@ -1003,3 +1003,13 @@ def test_an_open_session_or_an_unbound_factory_is_refused() -> None:
     for database, message in cases:
         with pytest.raises((TypeError, ValueError, UsageError), match=message):
             outbox.Consumer(database, "a:1", group="a", topics=["a"], handler=lambda *_: None)
+
+
+def test_tables_of_a_later_version_are_refused_and_left_alone(shop: Shop) -> None:
+    comment = "comment on table {} is {}" if shop.database.dialect == "postgresql" else "alter table {} comment {}"
+    shop.database.run(comment.format("quorate_inbox", "'quorate-format 2'"))
+    consumer = outbox.Consumer(shop.url, shop.hosts, group=shop.topic, topics=[shop.topic], handler=lambda *_: None)
+    with pytest.raises(UsageError, match="quorate_inbox has format version 2, expected 1"):
+        consumer.run()
+    with pytest.raises(outbox.DatabaseError, match="quorate_inbox has format version 2"):
+        outbox.Backlog(shop.url).status()
