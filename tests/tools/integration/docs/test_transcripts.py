@@ -83,7 +83,8 @@ def test_compose(tmp_path: Path) -> None:
 
 
 def test_participants(tmp_path: Path) -> None:
-    shutil.copy(ROOT / "examples/folder.py", tmp_path)
+    for name in "folder.py", "test_folder.py":
+        shutil.copy(ROOT / "examples" / name, tmp_path)
     Reader("guides/transactions/participants.md", tmp_path, {"PATH/TO/CLONE": ROOT}).run_all()
 
 
