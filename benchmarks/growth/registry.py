@@ -15,7 +15,7 @@ from typing import Any
 import dns.message
 import dns.query
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNodes
+from tests.support.registry_nodes import PROMPT_EVICTION, RegistryNodes
 
 from benchmarks.growth.measurement import TIMEOUT_S
 from benchmarks.growth.service import STRIDE, Data, Service
@@ -26,7 +26,7 @@ _GROUP = 100
 _OPERATIONS = 50
 """The number of writes in one transaction."""
 _POLL_S = 0.05
-_SETTINGS = {"limits": {"http_max_conns_per_client": 100_000}}
+_SETTINGS = {"limits": {"http_max_conns_per_client": 100_000}, **PROMPT_EVICTION}
 _HEADERS = {"Content-Type": "application/json", "Accept": "application/json", "Accept-Encoding": "gzip"}
 _SESSION = ("PUT", "/v1/session/create", '{"TTL":"3600s"}')
 _REQUESTS = (

@@ -35,7 +35,8 @@ def why_no_eureka() -> str:
 class Eureka:
     """A Eureka server process at ``address`` ("host:port"). ``settings`` are added to STANDALONE and NO_DELAYS.
 
-    Without ``original``, it is ``quorate eureka``, whose command begins with ``prefix``.
+    With ``defaults``, it has no NO_DELAYS. Without ``original``, it is ``quorate eureka``, whose command begins with
+    ``prefix``.
     """
 
     def __init__(
@@ -46,6 +47,7 @@ class Eureka:
         java_options: Sequence[str] = SMALL_JAVA,
         *,
         original: bool = True,
+        defaults: bool = False,
         prefix: Sequence[str] = (),
     ) -> None:
         port = port or free_ports(1)[0]
@@ -56,7 +58,7 @@ class Eureka:
         own = (f"--server.port={port}", "--server.address=127.0.0.1")
         with open(self._log, "wb") as log:
             self._process = subprocess.Popen(
-                [*command, *own, *STANDALONE, *NO_DELAYS, *settings],
+                [*command, *own, *STANDALONE, *(() if defaults else NO_DELAYS), *settings],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -14,6 +14,9 @@ from tests.support.processes import ServerProcess, wait_until
 
 from quorate.cluster.services.consul import STATUS_PATH
 
+PROMPT_EVICTION = {"eureka": {"self_preservation": False, "eviction_interval": "100ms"}}
+"""The settings for a test that waits for Eureka's leases to expire."""
+
 
 class RegistryNode:
     """The server ``node-<sid>``. ``address`` is that of its HTTP API."""

@@ -13,14 +13,15 @@ from quorate.servers.consul.kv.backend import KvBackend
 from quorate.servers.eureka.server import EurekaServer
 from quorate.servers.eureka.settings import EurekaSettings
 
+_DEFAULTS = EurekaSettings()
 _JSON = {"accept": "application/json", "content-type": "application/json"}
 
 
 class VirtualEureka(VirtualServers):
     """The servers, with requests for Eureka's API. Their paths are below ``/eureka/``."""
 
-    def __init__(self, cache_interval: int = 0) -> None:
-        self._settings = EurekaSettings(cache_interval=cache_interval)
+    def __init__(self, settings: EurekaSettings = _DEFAULTS) -> None:
+        self._settings = settings
         self.eureka: dict[int, EurekaServer] = {}
         super().__init__()
         self.advance(2)

@@ -4,7 +4,7 @@ Availability: a server accepts every registration, heartbeat and cancellation, w
 then lists what it has accepted.
 
 Convergence: after the faults, every server and the catalog have the newest data of exactly the live instances. An
-instance that has left is gone within two leases: one on the server that had missed its end, and one on a server that
+instance that has left is gone within three leases: two on the server that had missed its end, and one on a server that
 has copied it from there.
 """
 
@@ -30,6 +30,8 @@ PORT: Final = 8761
 _APP: Final = "SHOP"
 _INSTANCES: Final = 3
 _RENEWAL_S: Final = 1
+_SETTINGS: Final = EurekaSettings(eviction_interval=SECOND // 4, self_preservation=False, renewal_threshold=0)
+"""Each round evicts all expired leases, so that the checker has a bound."""
 
 
 def start_server(registry: Registry, hosts: Iterable[str], settings: EurekaSettings) -> EurekaServer:
@@ -76,7 +78,7 @@ class EurekaClients:
     def started(self, process: MemberProcess) -> None:
         """Add a Eureka server to a member."""
         hosts = [self._world.machines[sid].address for sid in self._world.servers]
-        process.eureka = self._servers[process.sid] = start_server(process.registry, hosts, EurekaSettings())
+        process.eureka = self._servers[process.sid] = start_server(process.registry, hosts, _SETTINGS)
 
     def start(self) -> None:
         """Start the instances."""
@@ -128,7 +130,7 @@ class EurekaClients:
         """Describe how a server or the catalog differs from the final state, or return "". The faults have ended."""
         now = self._world.scheduler.now
         # A server that has just restarted holds its clients' requests, and a request to a peer may still be in flight.
-        self._gone_by = self._gone_by or now + PEER_TIMEOUT + 2 * self._lease
+        self._gone_by = self._gone_by or now + PEER_TIMEOUT + 3 * self._lease + 2 * _SETTINGS.eviction_interval
         live = {client.id: client.version for client in self._live}
         for sid, server in self._servers.items():
             known = {instance.id: instance.port for instance in server.leases.instances.values()}

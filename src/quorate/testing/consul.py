@@ -95,9 +95,8 @@ class RegistryService(HostsService):
     def advance(self, seconds: float) -> None:
         """Advance the clock, expiring the sessions and TTL checks whose time has passed.
 
-        As in Eureka, *self-preservation* stops Eureka's leases from expiring while more than 15 % of them are overdue
-        or have expired in the last minute. With few instances, one overdue lease is enough for that. Turn
-        ``eureka.self_preservation`` off to let the leases expire.
+        As in Eureka, *self-preservation* keeps Eureka's leases while too few heartbeats arrive, and none arrive in the
+        skipped time. Turn ``eureka.self_preservation`` off to let the leases expire.
         """
         super().advance(seconds)
         # Wait for the expirations by making a write, which follows them in the log and is applied after them.

@@ -139,8 +139,11 @@ class ServerComponent:
             lambda host, port: Route(join_host_port(host, port), Channel.EUREKA)
         )
         self._listeners: list[Listener] = []
-        safeguards, self_preservation = config.eureka.safeguards, config.eureka.self_preservation
-        eureka = EurekaSettings(safeguards, 0 if safeguards else TEST_CACHE_INTERVAL, self_preservation)
+        eureka = EurekaSettings(
+            0 if config.eureka.safeguards else TEST_CACHE_INTERVAL,
+            max(int(config.eureka.eviction_interval * SECOND), MILLISECOND),
+            config.eureka.self_preservation,
+        )
         self._eureka = EurekaServer(env, eureka, backlog, self.access)
         self._registry: RegistryComponent | None = None
         self._store: StoreComponent | None = None

@@ -21,6 +21,7 @@ from quorate.servers.eureka.instance_info import (
     app_name,
     compact,
     instance_info,
+    lease_duration,
 )
 from quorate.servers.eureka.listing import (
     JSON,
@@ -32,7 +33,7 @@ from quorate.servers.eureka.listing import (
     applications_body,
 )
 from quorate.servers.eureka.statuses import DOWN, SOURCE, status
-from quorate.servers.eureka.timings import DELTA_RETENTION
+from quorate.servers.eureka.timings import DELTA_RETENTION, ENCODING_RETENTION
 from quorate.servers.eureka.xml_codec import element
 from quorate.servers.registry.state.records import CRITICAL, UP, Instance, Key, Node
 
@@ -63,24 +64,28 @@ class ListedInstance:
         self.status = DOWN if lost and found == UP else found
         self._action = action
         self._evicted_ms = evicted_ms
-        self._texts: dict[tuple[str, bool], str] = {}
+        self.renewal_ms = 0
+        """Eureka's ``lastRenewalTimestamp``, or 0 if the lease was not renewed since the last change."""
+        self.texts: dict[tuple[str, bool], str] = {}
 
     def fields(self) -> dict[str, Any]:
         """Return the instance's ``InstanceInfo`` fields."""
         fields = instance_info(self.instance, self.node.address, self._action)
         fields["status"] = self.status
         fields["leaseInfo"]["evictionTimestamp"] = self._evicted_ms
+        if self.renewal_ms:
+            fields["leaseInfo"]["lastRenewalTimestamp"] = self.renewal_ms
         return fields
 
     def text(self, format: Format) -> str:
         """Return the encoded instance."""
         kind = format.type, format.compact
-        if kind not in self._texts:
+        if kind not in self.texts:
             fields = compact(self.fields()) if format.compact else self.fields()
-            self._texts[kind] = (
+            self.texts[kind] = (
                 json.dumps(fields, separators=(",", ":")) if format.type == JSON else element("instance", fields)
             )
-        return self._texts[kind]
+        return self.texts[kind]
 
 
 class _Change(NamedTuple):
@@ -120,6 +125,7 @@ class Applications:
         self._responses: dict[tuple[object, Format], bytes | list[BodyCallback]] = {}
         """The cached bodies. A body that is still being built has a list of waiting callbacks instead."""
         self._version = 0
+        self._encodings_expire_at = env.now() + ENCODING_RETENTION
 
     # ---- one instance
 
@@ -222,6 +228,8 @@ class Applications:
 
     def _cached(self, name: object, format: Format, write: Callable[[], Encoding], callback: BodyCallback) -> None:
         """Pass the cached body to ``callback``, or build it first, in time slices because it may be large."""
+        if self._env.now() >= self._encodings_expire_at:
+            self._drop_encodings()
         responses, key = self._responses, (name, format)
         found = responses.get(key)
         if isinstance(found, bytes):
@@ -239,11 +247,24 @@ class Applications:
 
             self._backlog.run_steps(make(write()))
 
+    def _drop_encodings(self) -> None:
+        """Encode the instances anew, so that the lists show their recent heartbeats."""
+        self._encodings_expire_at = self._env.now() + ENCODING_RETENTION
+        self._responses = {}
+        self._whole.drop_encodings()
+        for entry in self._encoded.values():
+            entry.texts = {}
+
     # ---- updates
+
+    def renewed(self, id_: InstanceId) -> None:
+        """Note that the lease of an own instance was renewed. As in Eureka, the time is one lease ahead."""
+        entry = self._encoded[_own_key(id_)]
+        entry.renewal_ms = self._env.wall_ms() + 1000 * lease_duration(entry.instance)
 
     def set_own(self, id_: InstanceId, instance: Instance | None) -> None:
         """Add, replace or remove one of the server's own instances."""
-        self._set(Key(id_[0].lower(), id_[1], ""), instance, _NO_NODE)
+        self._set(_own_key(id_), instance, _NO_NODE)
 
     def set_foreign(self, key: Key, instance: Instance | None, node: Node = _NO_NODE) -> None:
         """Add, replace or remove an instance of the catalog, which is on ``node``."""
@@ -285,6 +306,10 @@ class Applications:
             self._delta.remove(self._changes.popitem(last=False)[1].position)
             self._responses = {}
         return True
+
+
+def _own_key(id_: InstanceId) -> Key:
+    return Key(id_[0].lower(), id_[1], "")
 
 
 def _discard(index: Index[Name], name: Name, key: Key) -> None:

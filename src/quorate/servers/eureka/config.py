@@ -17,7 +17,7 @@ from quorate.common.security.tls_settings import (
     TlsSettings,
 )
 from quorate.common.settings import IgnoredSettings, Setting
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import ConfigError
 from quorate.servers.eureka.settings import EurekaSettings, Peer, peer_of
 from quorate.servers.eureka.spring import Properties, canonical
@@ -29,10 +29,9 @@ SAFEGUARDS: Final = "quorate.safeguards"
 ZONE: Final = "eureka.client.service-url."
 _BOOLEANS: Final = dict.fromkeys(("true", "on", "yes", "1"), True) | dict.fromkeys(("false", "off", "no", "0"), False)
 _CLIENT_AUTH: Final = {"none": NONE, "want": OPTIONAL, "need": REQUIRED}
-_HARMLESS: Final = {canonical(key) for key in ("spring.application.name", "eureka.client.fetch-registry")}
+_HARMLESS: Final = {canonical("spring.application.name")}
 """The properties that describe what the server does anyway."""
 _REASONS: Final = {
-    canonical("eureka.server.eviction-interval-timer-in-ms"): "an expired lease ends at once",
     canonical("spring.config.import"): "imported settings are not read; put them into this file",
 }
 
@@ -166,11 +165,19 @@ def _settings(values: _Values) -> EurekaSettings:
     if values.boolean("eureka.server.use-read-only-response-cache", not safeguards):
         usual_ms = (CACHE_INTERVAL if safeguards else TEST_CACHE_INTERVAL) // MILLISECOND
         interval_ms = values.number("eureka.server.response-cache-update-interval-ms", usual_ms, 1, 1 << 31)
-    settings = EurekaSettings(safeguards, interval_ms * MILLISECOND)
-    if not values.boolean("eureka.server.enable-self-preservation", not safeguards):
-        return settings
-    threshold = values.fraction("eureka.server.renewal-percent-threshold", settings.renewal_threshold)
-    return settings._replace(self_preservation=True, renewal_threshold=threshold)
+    default = EurekaSettings()
+
+    def duration(key: str, usual: int, unit: int) -> int:
+        return values.number(f"eureka.server.{key}", usual // unit, 1, 1 << 31) * unit
+
+    return EurekaSettings(
+        interval_ms * MILLISECOND,
+        duration("eviction-interval-timer-in-ms", default.eviction_interval, MILLISECOND),
+        values.boolean("eureka.server.enable-self-preservation", default.self_preservation),
+        values.fraction("eureka.server.renewal-percent-threshold", default.renewal_threshold),
+        duration("expected-client-renewal-interval-seconds", default.expected_renewal_interval, SECOND),
+        values.boolean("eureka.client.fetch-registry", default.fetches_registry),
+    )
 
 
 def _peers(values: _Values) -> list[Peer]:

@@ -41,7 +41,7 @@ class Format(NamedTuple):
 
 
 class ListEntry(Protocol):
-    """An instance in a list. Its text never changes."""
+    """An instance in a list. Its text is cached until ``Listing.drop_encodings``."""
 
     app: str
 
@@ -102,6 +102,11 @@ class Listing:
         if len(block.entries) < _BLOCK_MIN and len(self._blocks) > 1:
             start = max(number - 1, 0)
             self._regroup(start, start + 2)
+
+    def drop_encodings(self) -> None:
+        """Ask each entry for its text again."""
+        for block in self._blocks:
+            block.pieces = {}
 
     def _change(self, position: Position) -> tuple[int, _Block, int]:
         """Discard the encodings of a position's block. Return (block number, block, offset in the block)."""

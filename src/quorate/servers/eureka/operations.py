@@ -52,7 +52,7 @@ class Operations:
         instance = self._leases.instances.get(id_)
         if instance is None or status(instance) == UNKNOWN:
             return NOT_FOUND
-        self._leases.renew(id_)
+        self._leases.heartbeat(id_)
         if not replicated:
             self._replicate(id_, Action.HEARTBEAT)
         if dirty_ms is None:
@@ -77,6 +77,9 @@ class Operations:
         if instance is None:
             return NOT_FOUND
         self._leases.put(new := edit(instance))
+        # Eureka changes the metadata by a registration, and the status by a renewal.
+        if action is not Action.REGISTER:
+            self._leases.renew(id_)
         # If the instance's own status hides its override, that override would have another effect on the peers.
         is_hidden = action is Action.OVERRIDE and status(new) != new.override
         if not (replicated or is_hidden):

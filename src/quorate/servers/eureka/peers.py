@@ -79,6 +79,7 @@ class _PeerNode:
         self._env = env
         self._peer = peer
         self._instances = leases.instances
+        self._preservation = leases.preservation
         self._operations = operations
         self._headers = [("Content-Type", JSON), ("Accept", JSON), (REPLICATED, "true"), (IDENTITY, identity)]
         if peer.authorization:
@@ -191,6 +192,8 @@ class _PeerNode:
 
         def finish() -> None:
             self.fetching, self.has_copied = False, bool(rows)
+            if rows:
+                self._preservation.copied()
 
         in_steps(self._env, [*steps, finish], lambda step: step())
 

@@ -1,8 +1,9 @@
 """The operations that wait for one peer. Mirrors the task queue of Eureka's ``PeerEurekaNode``.
 
 As in Eureka, a task expires while the peer is unreachable: a registration or heartbeat after the instance's renewal
-interval, and a cancellation after ``CANCEL_RETENTION``. A later heartbeat repairs a missed registration, and the end of
-the lease repairs a missed cancellation. Nothing would repair a missed override, so it waits while its instance exists.
+interval, and any other task after ``TASK_RETENTION``. A later heartbeat repairs a missed registration, and the end of
+the lease repairs a missed cancellation. Nothing repairs a missed override. It must expire nevertheless, because it
+could otherwise hit a later instance with the same ID.
 """
 
 from enum import StrEnum
@@ -14,11 +15,10 @@ from quorate.common.time_units import SECOND
 from quorate.servers.eureka.instance_info import InstanceId, dirty_timestamp, instance_info, renewal_interval
 from quorate.servers.eureka.leases import Leases
 from quorate.servers.eureka.statuses import UNKNOWN, status
-from quorate.servers.eureka.timings import CANCEL_RETENTION
+from quorate.servers.eureka.timings import TASK_RETENTION
 
 BATCH_MAX: Final = 250
 """The maximum number of items per request, as in Netflix's server."""
-_NEVER: Final = 1 << 62
 
 
 class Action(StrEnum):
@@ -56,14 +56,12 @@ class ReplicationQueue:
     def add(self, id_: InstanceId, action: Action) -> None:
         """Append a task. Except for a cancellation, the instance must exist."""
         if action is Action.CANCEL:
-            expiry = self._env.now() + CANCEL_RETENTION
             for other in Action:
                 self._tasks.pop(Task(id_, other), None)
-        elif action in (Action.REGISTER, Action.HEARTBEAT):
-            expiry = self._env.now() + renewal_interval(self._instances[id_]) * SECOND
-        else:
-            expiry = _NEVER
-        self._tasks[Task(id_, action)] = expiry
+        retention = TASK_RETENTION
+        if action in (Action.REGISTER, Action.HEARTBEAT):
+            retention = renewal_interval(self._instances[id_]) * SECOND
+        self._tasks[Task(id_, action)] = self._env.now() + retention
 
     def take(self, count: int) -> Tasks:
         """Remove the oldest ``count`` tasks, and return those that are still useful."""

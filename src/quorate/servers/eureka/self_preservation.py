@@ -1,49 +1,58 @@
-"""Eureka's self-preservation: if many leases expire at once, a network fault is more likely than dead instances.
+"""Eureka's self-preservation: if many heartbeats are missing, a network fault is more likely than dead instances.
 
-When it is enabled, leases are evicted only while the overdue leases and those evicted in the last minute make up at
-most 15 % of all leases, by default. A registry with few leases therefore evicts none, as in Eureka.
+The server expects a heartbeat from each instance every 30 s, whatever interval the instance has. It evicts only if it
+has counted more than 85 % of these in the last full minute. The heartbeats that peers replicate count too.
+
+Spring Cloud's server expects one instance more than it has, until it counts the instances that its own client has
+fetched. So by default, a registry of up to twelve instances does not evict one that has died.
+
+Source: ``isLeaseExpirationEnabled`` and ``updateRenewalThreshold`` in Eureka's ``PeerAwareInstanceRegistryImpl``,
+its ``MeasuredRate``, and Spring Cloud's ``InstanceRegistry``.
 """
 
-from collections.abc import Hashable
-from typing import Generic, TypeVar
-
-from quorate.common.environment import Environment
 from quorate.common.time_units import MINUTE
+from quorate.servers.eureka.settings import EurekaSettings
 
-Lease = TypeVar("Lease", bound=Hashable)
 
+class SelfPreservation:
+    """Counts heartbeats, and decides whether leases may be evicted. Times are in nanoseconds."""
 
-class SelfPreservation(Generic[Lease]):
-    """Counts overdue and evicted leases, and decides whether another may be evicted."""
+    def __init__(self, now: int, settings: EurekaSettings) -> None:
+        self._settings = settings
+        self._minute_ends_at = now + MINUTE
+        self._this_minute = 0
+        self._last_minute = 0
+        self._surplus = 1
+        """The number of instances that the server expects besides those that it has."""
 
-    def __init__(self, env: Environment, threshold: float) -> None:
-        """``threshold`` is the share of the leases that must be renewed in time, from 0 to 1."""
-        self._env = env
-        self._percent = round(100 * (1 - threshold))
-        self._leases: dict[Lease, bool] = {}
-        """All leases, each with whether it is overdue."""
-        self._overdue = 0
-        self._ended: dict[Lease, int] = {}
-        """The eviction times in nanoseconds, oldest first."""
+    def count_heartbeat(self, now: int) -> None:
+        """Count a heartbeat of a known instance."""
+        self._roll(now)
+        self._this_minute += 1
 
-    def keep(self, lease: Lease) -> None:
-        """Record a new lease or a heartbeat."""
-        self._overdue -= self._leases.get(lease, False)
-        self._leases[lease] = False
+    def allows_eviction(self, now: int, instances: int) -> bool:
+        """Return whether enough heartbeats have arrived for a registry with this number of instances."""
+        settings = self._settings
+        if not settings.self_preservation:
+            return True
+        self._roll(now)
+        expected = (instances + self._surplus) * (MINUTE / settings.expected_renewal_interval)
+        return 0 < int(expected * settings.renewal_threshold) < self._last_minute
 
-    def drop(self, lease: Lease) -> None:
-        """Forget a lease, and count it as evicted if it was overdue. An unknown lease is ignored."""
-        if self._leases.pop(lease, False):
-            self._overdue -= 1
-            self._ended[lease] = self._env.now()
+    def copied(self) -> None:
+        """Expect no further instance, because the server has started with the instances of a peer."""
+        if self._settings.fetches_registry:
+            self._surplus = 0
 
-    def may_end(self, lease: Lease) -> bool:
-        """Mark a lease as overdue, and return whether it may be evicted."""
-        if not self._leases.get(lease, True):
-            self._leases[lease] = True
-            self._overdue += 1
-        now = self._env.now()
-        while self._ended and (oldest := next(iter(self._ended.items())))[1] <= now - MINUTE:
-            del self._ended[oldest[0]]
-        ended = len(self._ended)
-        return (self._overdue + ended) * 100 <= (len(self._leases) + ended) * self._percent
+    def recount(self, instances: int) -> None:
+        """Expect no further instance, unless that would lower the expectation by too large a share."""
+        settings = self._settings
+        if settings.fetches_registry and instances > settings.renewal_threshold * (instances + self._surplus):
+            self._surplus = 0
+
+    def _roll(self, now: int) -> None:
+        if now >= self._minute_ends_at:
+            silent_minutes = (now - self._minute_ends_at) // MINUTE
+            self._last_minute = 0 if silent_minutes else self._this_minute
+            self._this_minute = 0
+            self._minute_ends_at += (silent_minutes + 1) * MINUTE

@@ -35,9 +35,9 @@ class EurekaServer:
         self, env: Environment, settings: EurekaSettings, backlog: Backlog, access: AclResolver = ACLS_DISABLED
     ) -> None:
         self._env = env
-        self.leases = Leases(env, settings)
-        self.peers = Peers(env, self.leases)
         self.applications = Applications(env, backlog)
+        self.leases = Leases(env, settings, self.applications.renewed)
+        self.peers = Peers(env, self.leases)
         self.leases.listeners.append(self.applications.set_own)
         self.cache = ResponseCache(settings.cache_interval)
         self.endpoints = EurekaEndpoints(env, self.peers, self.applications, self.cache)

@@ -4,6 +4,8 @@ from base64 import b64encode
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from quorate.servers.eureka.timings import EVICTION_INTERVAL, RENEWAL_INTERVAL
+
 
 class Peer(NamedTuple):
     """The address of a peer Eureka server."""
@@ -23,13 +25,17 @@ class Peer(NamedTuple):
 class EurekaSettings(NamedTuple):
     """The settings of one server."""
 
-    safeguards: bool = True
-    """False if leases last twice their duration, as in Eureka (docs/internals/safeguards.md)."""
     cache_interval: int = 0
     """The nanoseconds for which a list is cached, or 0."""
-    self_preservation: bool = False
+    eviction_interval: int = EVICTION_INTERVAL
+    """The nanoseconds between two rounds of eviction."""
+    self_preservation: bool = True
     renewal_threshold: float = 0.85
-    """Self-preservation begins when a smaller share of the leases is renewed in time."""
+    """The share of the expected heartbeats that self-preservation requires, and of the leases that a round leaves."""
+    expected_renewal_interval: int = RENEWAL_INTERVAL
+    """The nanoseconds between two heartbeats of an instance that self-preservation expects."""
+    fetches_registry: bool = True
+    """Spring Cloud's ``fetch-registry``, without which self-preservation always expects one instance too many."""
 
 
 def basic_authorization(user: str, password: str) -> str:

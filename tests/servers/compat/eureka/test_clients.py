@@ -16,7 +16,7 @@ import pytest
 from tests.support.eureka import FOLDER, why_no_eureka
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, wait_until
-from tests.support.registry_nodes import RegistryNodes
+from tests.support.registry_nodes import PROMPT_EVICTION, RegistryNodes
 
 WORKER = Path(__file__).with_name("python_client.py")
 PROGRAM = Path(__file__).parent / "eurekajava" / "Discovery.java"
@@ -24,7 +24,7 @@ PROGRAM = Path(__file__).parent / "eurekajava" / "Discovery.java"
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2) as running:
+    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2, settings=PROMPT_EVICTION) as running:
         yield running
 
 
@@ -216,9 +216,8 @@ def register(address: str, id: str, seconds: int, status: str = "UP") -> None:
 
 
 def test_lease_expires_when_an_instance_dies(nodes: RegistryNodes) -> None:
-    """The lease expires after its duration. Eureka itself doubles the duration after the first heartbeat."""
     one, two = nodes.nodes
-    register(one.address, "d", 5)
+    register(one.address, "d", 3)
     one.request("PUT", "/eureka/apps/DYING/d")
     wait_until(lambda: bool(two.request("GET", "/v1/health/service/dying")), TIMEOUT_S, "the catalog has the instance")
     wait_until(lambda: not two.request("GET", "/v1/health/service/dying"), TIMEOUT_S, "the lease expires")
@@ -245,8 +244,8 @@ def test_instance_can_fail_after_an_override_to_up(nodes: RegistryNodes) -> None
 
 
 def test_self_preservation(tmp_path: Path) -> None:
-    """Expiring one of two instances would exceed the self-preservation threshold."""
-    with RegistryNodes(tmp_path, settings={"eureka": {"self_preservation": True}}) as nodes:
+    """By default, no lease is evicted while too few heartbeats arrive."""
+    with RegistryNodes(tmp_path, settings={"eureka": {"eviction_interval": "100ms"}}) as nodes:
         consul_ = consul_at(nodes, 0)
         health = consul_.health
         register(nodes.http[0], "lost", 1)
@@ -263,7 +262,7 @@ def test_self_preservation(tmp_path: Path) -> None:
 @pytest.mark.skipif(bool(why_no_eureka()), reason=why_no_eureka())
 @pytest.mark.parametrize("fault", ["killed", "paused"])
 def test_clients_work_without_a_majority(fault: str, tmp_path: Path) -> None:
-    with RegistryNodes(tmp_path, 3) as nodes, ExitStack() as stack:
+    with RegistryNodes(tmp_path, 3, settings=PROMPT_EVICTION) as nodes, ExitStack() as stack:
         survivor = nodes.leader()
         majority = [node for node in nodes.nodes if node is not survivor]
         addresses = ",".join(node.address for node in (survivor, *majority))

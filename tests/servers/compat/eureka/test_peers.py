@@ -11,7 +11,7 @@ import pytest
 from tests.support.eureka import Eureka, why_no_eureka
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
-from tests.support.registry_nodes import RegistryNodes
+from tests.support.registry_nodes import PROMPT_EVICTION, RegistryNodes
 
 CENTER = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}
 LEASE = {"renewalIntervalInSecs": 1, "durationInSecs": 7}
@@ -23,7 +23,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
     if reason := why_no_eureka():
         pytest.skip(reason)
     (port,) = free_ports(1)
-    ours = {"eureka": {"peers": [f"http://127.0.0.1:{port}/eureka/"]}}
+    ours = {"eureka": {**PROMPT_EVICTION["eureka"], "peers": [f"http://127.0.0.1:{port}/eureka/"]}}
     nodes = RegistryNodes(tmp_path_factory.mktemp("ours"), 2, settings=ours)
     # Eureka ignores a peer that has its own host name, whatever the port.
     zone = ",".join(f"http://localhost:{address.rpartition(':')[2]}/eureka/" for address in nodes.http)

@@ -12,7 +12,7 @@ from py_eureka_client import eureka_basic as eureka
 from tests.servers.faults.longlife import zookeeper
 from tests.servers.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.registry_nodes import RegistryNodes
+from tests.support.registry_nodes import PROMPT_EVICTION, RegistryNodes
 
 _TTL_SECONDS = 2
 _STEADY_SECONDS = 120
@@ -48,7 +48,8 @@ class Registry(Workload):
 
     def start(self) -> None:
         self.ensemble = self.stack.enter_context(Ensemble([OURS], self.folder / "ensemble", zookeeper.SETTINGS))
-        self.cluster = RegistryNodes(self.folder, 3, settings={"zookeeper": {"ensemble": self.ensemble.addresses}})
+        settings = {"zookeeper": {"ensemble": self.ensemble.addresses}, **PROMPT_EVICTION}
+        self.cluster = RegistryNodes(self.folder, 3, settings=settings)
         self.nodes = self.stack.enter_context(self.cluster).nodes
         self.agents = [consul.Consul("127.0.0.1", int(node.address.rpartition(":")[2])) for node in self.nodes]
         self.urls = [f"http://{node.address}/eureka" for node in self.nodes]

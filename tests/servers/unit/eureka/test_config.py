@@ -86,16 +86,21 @@ def test_each_source_overrides_the_weaker_ones() -> None:
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("", EurekaSettings()),
-        ("quorate.safeguards: false", EurekaSettings(False, SECOND, self_preservation=True)),
-        ("eureka.server.use-read-only-response-cache: true", EurekaSettings(True, 30 * SECOND)),
+        ("", EurekaSettings(0, 60 * SECOND, True, 0.85, 30 * SECOND, True)),
+        ("quorate.safeguards: false", EurekaSettings(cache_interval=SECOND)),
+        ("eureka.server.use-read-only-response-cache: true", EurekaSettings(cache_interval=30 * SECOND)),
         (
-            "eureka.server: {enableSelfPreservation: yes, renewal-percent-threshold: 0.5}",
-            EurekaSettings(self_preservation=True, renewal_threshold=0.5),
+            "eureka.server: {enableSelfPreservation: no, renewal-percent-threshold: 0.5}",
+            EurekaSettings(self_preservation=False, renewal_threshold=0.5),
         ),
+        (
+            "eureka.server: {eviction-interval-timer-in-ms: 2000, expected-client-renewal-interval-seconds: 5}",
+            EurekaSettings(eviction_interval=2 * SECOND, expected_renewal_interval=5 * SECOND),
+        ),
+        ("eureka.client.fetch-registry: false", EurekaSettings(fetches_registry=False)),
     ],
 )
-def test_explicit_setting_wins_over_the_safeguards(text: str, expected: EurekaSettings) -> None:
+def test_properties_select_the_settings(text: str, expected: EurekaSettings) -> None:
     assert load(text).settings == expected
 
 

@@ -8,17 +8,18 @@ from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_eureka import VirtualEureka
 
 from quorate.common.time_units import SECOND
-from quorate.servers.eureka.timings import CANCEL_RETENTION, LEASE_DURATION
+from quorate.servers.eureka.settings import EurekaSettings
+from quorate.servers.eureka.timings import LEASE_DURATION, TASK_RETENTION
 
 pytestmark = pytest.mark.slow
 
 UP = {"a": "UP"}
-LONG_S = 2 * CANCEL_RETENTION // SECOND
+LONG_S = 2 * TASK_RETENTION // SECOND
 
 
 @pytest.fixture
 def servers() -> Iterator[VirtualEureka]:
-    with VirtualEureka() as servers:
+    with VirtualEureka(EurekaSettings(eviction_interval=SECOND, self_preservation=False)) as servers:
         yield servers
 
 
@@ -79,18 +80,30 @@ def test_missed_cancellation_arrives_or_ends_with_the_lease(servers: VirtualEure
     servers.advance(seconds)
     servers.world.network.heal()
     assert everywhere(servers) == ([{}, UP, UP] if seconds == LONG_S else [{}] * 3)
-    servers.advance(LEASE_DURATION // SECOND - seconds - 7)
+    servers.advance(LEASE_DURATION // SECOND - seconds - 6)
     assert ([servers.listed(sid) for sid in MEMBERS], in_catalog(servers)) == ([{}] * 3, [])
 
 
-def test_override_outlasts_a_long_partition(servers: VirtualEureka) -> None:
+def test_override_outlasts_a_short_partition(servers: VirtualEureka) -> None:
     servers.register(1, "a")
     servers.advance(1)
     servers.cut_off(1)
     assert servers.status(1, "PUT", "apps/WEB/a/status?value=OUT_OF_SERVICE") == 200
-    servers.advance(LONG_S)
+    servers.advance(10)
     servers.world.network.heal()
     assert everywhere(servers) == [{"a": "OUT_OF_SERVICE"}] * 3
+
+
+def test_old_override_does_not_hit_a_new_instance(servers: VirtualEureka) -> None:
+    servers.register(1, "a", lastDirtyTimestamp=1)
+    servers.advance(1)
+    servers.cut_off(2)
+    assert servers.status(2, "PUT", "apps/WEB/a/status?value=OUT_OF_SERVICE") == 200
+    assert servers.status(1, "DELETE", "apps/WEB/a") == 200
+    servers.register(1, "a", lastDirtyTimestamp=2)
+    servers.advance(LONG_S)
+    servers.world.network.heal()
+    assert everywhere(servers)[0] == UP
 
 
 def test_late_override_does_not_hide_a_missed_registration(servers: VirtualEureka) -> None:
@@ -98,8 +111,8 @@ def test_late_override_does_not_hide_a_missed_registration(servers: VirtualEurek
     servers.advance(1)
     servers.cut_off(1)
     assert servers.status(1, "PUT", "apps/WEB/a/status?value=UP") == 200
-    servers.register(1, "a", lastDirtyTimestamp=2, status="DOWN")
-    servers.advance(LONG_S)
+    servers.register(1, "a", lastDirtyTimestamp=2, status="DOWN", leaseInfo={"renewalIntervalInSecs": 1})
+    servers.advance(10)
     servers.world.network.heal()
     servers.advance(7)
     assert servers.status(1, "PUT", "apps/WEB/a") == 200

@@ -6,6 +6,7 @@ from tests.support.virtual_eureka import VirtualEureka
 from quorate.common.net.http.message import Response
 from quorate.servers.eureka.listing import JSON, Format
 from quorate.servers.eureka.response_cache import BYTES_MAX, ResponseCache
+from quorate.servers.eureka.settings import EurekaSettings
 from quorate.servers.eureka.timings import TEST_CACHE_INTERVAL
 
 pytestmark = pytest.mark.slow
@@ -13,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("safeguards", [True, False])
 def test_only_the_safeguards_list_a_new_instance_at_once(safeguards: bool) -> None:
-    with VirtualEureka(0 if safeguards else TEST_CACHE_INTERVAL) as servers:
+    with VirtualEureka(EurekaSettings(cache_interval=0 if safeguards else TEST_CACHE_INTERVAL)) as servers:
 
         def listed() -> list[bool]:
             paths = ("apps", "apps/delta", "apps/WEB", "vips/web")

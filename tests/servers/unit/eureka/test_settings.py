@@ -25,10 +25,11 @@ def test_invalid_peer_url_is_rejected(text: str) -> None:
 
 @pytest.mark.parametrize(
     ("block", "expected"),
-    [("", False), ("safeguards = false", True), ("safeguards = false, self_preservation = false", False)],
+    [("", (True, 60)), ('self_preservation = false, eviction_interval = "500ms"', (False, 0.5))],
 )
-def test_self_preservation_is_the_default_only_without_safeguards(block: str, expected: bool) -> None:
-    assert load([*AGENT, f"-hcl=eureka {{ {block} }}"]).eureka.self_preservation == expected
+def test_eviction_has_the_defaults_of_eureka(block: str, expected: tuple[bool, float]) -> None:
+    config = load([*AGENT, f"-hcl=eureka {{ {block} }}"]).eureka
+    assert (config.self_preservation, config.eviction_interval) == expected
 
 
 def test_invalid_listen_address_is_rejected() -> None:

@@ -237,6 +237,7 @@ def test_eureka_lease_lasts_twice_and_no_cached_list_survives_an_advance_or_a_re
     with httpx.Client(base_url=f"http://{registry.leader.address}/eureka/apps", timeout=TIMEOUT_S) as eureka:
         for remove in (partial(registry.advance, 600), registry.reset):
             eureka.post("SHOP", json=body).raise_for_status()
+            eureka.put("SHOP/h").raise_for_status()
             registry.advance(601)
             assert eureka.get("SHOP").status_code == 200
             remove()

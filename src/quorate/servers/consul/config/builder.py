@@ -288,15 +288,15 @@ def _eureka(settings: Settings, server: bool) -> EurekaConfig:
         if not _is_http_url(peer.value):
             # The message omits the value, which may have a password.
             raise peer.error('expected "http://host:port/eureka/"')
-    for key in ("eureka.peers", "eureka.self_preservation"):
+    for key in ("eureka.peers", "eureka.self_preservation", "eureka.eviction_interval"):
         if settings.get(key) and not server:
             settings.warn(settings.values[key], "no effect: only a server uses it")
-    safeguards = settings.get("eureka.safeguards", default=True)
     return EurekaConfig(
         split_host_port(listen) if listen else None,
         tuple(peer.value for peer in peers),
-        settings.get("eureka.self_preservation", default=not safeguards),
-        safeguards,
+        settings.get("eureka.self_preservation", default=True),
+        _in_range(settings, "eureka.eviction_interval", 0, 0, maximum=24 * 3600) or _DEFAULT.eureka.eviction_interval,
+        settings.get("eureka.safeguards", default=True),
     )
 
 

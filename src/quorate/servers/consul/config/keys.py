@@ -87,7 +87,8 @@ _CARRIED_OUT: Final = _keys({
         {_each("limits", "http_max_conns_per_client kv_max_value_size txn_max_req_len")}""",
     DURATION: """
         retry_interval check_update_interval session_ttl_min acl_ttl acl.token_ttl performance.rpc_hold_timeout
-        reconnect_timeout log_rotate_duration dns_config.node_ttl dns_config.recursor_timeout""",
+        reconnect_timeout log_rotate_duration dns_config.node_ttl dns_config.recursor_timeout
+        eureka.eviction_interval""",
     STRINGS: """
         start_join retry_join recursors http_config.block_endpoints http_config.allow_write_http_from eureka.peers""",
     MAP: "node_meta tagged_addresses dns_config.service_ttl http_config.response_headers",

@@ -162,13 +162,12 @@ class EurekaConfig(NamedTuple):
     """A further address of the HTTP API, so that Eureka's clients can keep their port. It has TLS if HTTPS is on."""
     peers: tuple[str, ...] = ()
     """The URLs of Netflix Eureka servers that treat this cluster's servers as their peers."""
-    self_preservation: bool = False
-    """Whether the servers stop evicting leases while more than 15 % of the leases are overdue.
-
-    It defaults to True if ``safeguards`` is False.
-    """
+    self_preservation: bool = True
+    """Whether a server stops evicting leases while too many heartbeats are missing."""
+    eviction_interval: float = 60.0
+    """The seconds between two rounds of eviction."""
     safeguards: bool = True
-    """False if lists are cached and leases last twice their duration, as in Eureka (docs/internals/safeguards.md)."""
+    """False if lists are cached, as in Eureka (docs/internals/safeguards.md)."""
 
 
 class AgentConfig(NamedTuple):

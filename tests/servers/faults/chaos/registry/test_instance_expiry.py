@@ -15,7 +15,7 @@ from tests.servers.faults.chaos.registry.helpers import TTL, passing, register_l
 from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNode, RegistryNodes
+from tests.support.registry_nodes import PROMPT_EVICTION, RegistryNode, RegistryNodes
 
 pytestmark = pytest.mark.soak
 
@@ -55,7 +55,7 @@ def measure(name: str, nodes: list[RegistryNode], fault: Callable[[], object]) -
 def test_instance_expires_after_ttl_when_its_member_fails(role: str, tmp_path: Path) -> None:
     with network_or_skip(3) as network:
         hosts, prefixes = [network.host(at) for at in range(3)], [network.prefix(at) for at in range(3)]
-        with RegistryNodes(tmp_path, 3, hosts=hosts, prefixes=prefixes) as cluster:
+        with RegistryNodes(tmp_path, 3, settings=PROMPT_EVICTION, hosts=hosts, prefixes=prefixes) as cluster:
 
             def run(name: str, fault: Callable[[RegistryNode], object]) -> None:
                 leader = cluster.leader()

@@ -14,7 +14,7 @@ import pytest
 from tests.servers.faults.chaos.registry.helpers import TTL, passing, register_lease
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNode, RegistryNodes
+from tests.support.registry_nodes import PROMPT_EVICTION, RegistryNode, RegistryNodes
 
 INSTANCES = 12
 READ_INTERVAL = 0.01
@@ -23,7 +23,7 @@ READ_INTERVAL = 0.01
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path, 3) as running:
+    with RegistryNodes(tmp_path, 3, settings=PROMPT_EVICTION) as running:
         yield running
 
 
