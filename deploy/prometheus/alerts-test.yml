@@ -148,8 +148,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: kafka}
             exp_annotations:
-              summary: "4 partitions of kafka have no leader and are offline"
-              action: "Start their replicas' brokers. `kafka-topics --describe --unavailable-partitions` lists them."
+              summary: "4 partitions of kafka have no leader that serves"
+              action: "Start their replicas' brokers. `quorate status` names the cause."
       - eval_time: 8m
         alertname: ClusterWithoutController
         exp_alerts:

@@ -164,8 +164,8 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} partitions of {{ $labels.job }} have no leader and are offline"
-          action: "Start their replicas' brokers. `kafka-topics --describe --unavailable-partitions` lists them."
+          summary: "{{ $value }} partitions of {{ $labels.job }} have no leader that serves"
+          action: "Start their replicas' brokers. `quorate status` names the cause."
       - alert: ClusterWithoutController
         expr: sum by (job) (kafka_controller_kafkacontroller_activecontrollercount) != 1
         for: 1m

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from quorate.common.environment import Environment, Listener
 from quorate.common.health import CLUSTER, Health
 from quorate.common.time_units import MILLISECOND
-from quorate.errors import QuorateError, StorageError
+from quorate.errors import QuorateError, StorageError, UsageError
 from quorate.servers.kafka.apis.admin.acls import AclApis
 from quorate.servers.kafka.apis.admin.alter_configs import AlterConfigsApis
 from quorate.servers.kafka.apis.admin.describe_configs import DescribeConfigsApis
@@ -28,6 +28,7 @@ from quorate.servers.kafka.apis.metadata import MetadataApis
 from quorate.servers.kafka.apis.produce import ProduceApi
 from quorate.servers.kafka.config.dynamic import DynamicBrokerConfig
 from quorate.servers.kafka.config.server import SAFEGUARDS
+from quorate.servers.kafka.config.server import Listener as ListenerConfig
 from quorate.servers.kafka.config.topic_configs import TopicConfigs
 from quorate.servers.kafka.controller.bootstrap import SUPPORTED
 from quorate.servers.kafka.controller.cluster_clock import UNKNOWN
@@ -325,7 +326,7 @@ class Broker:
     # ---- start-up and shutdown
 
     def start(self) -> None:
-        """Open the log directories. Then bind the listeners, and register with the controller."""
+        """Open the log directories. Then register with the controller, and listen once it unfences the broker."""
         left = len(self.directories)
 
         def opened(directory: LogDirectory, error: StorageError | None) -> None:
@@ -336,7 +337,7 @@ class Broker:
             if not left and self.replicas.log_dirs.online():
                 try:
                     self.replicas.log_dirs.check_duplicates(self.config.log_dirs)
-                    self._serve()
+                    self._register()
                 except QuorateError as problem:
                     self._node._failed(str(problem))
 
@@ -346,16 +347,15 @@ class Broker:
             else:
                 directory.open(partial(opened, directory))
 
-    def _serve(self) -> None:
-        """Bind the listeners, and register the broker. Raises UsageError if a port is unavailable."""
+    def _register(self) -> None:
+        """Register the broker. Raises UsageError if a listener has port 0, and no port is available."""
         config = self.config
         endpoints: dict[str, Endpoint] = {}
         for listener in config.listeners:
-            transport = self._node.transports.listener(listener)
-            bound = transport.listen(listener.host, listener.port, self.connections.accept(listener.name))
-            self._listeners.append(bound)
+            # As in Kafka, only port 0 is bound already, because the registration needs the real port.
+            own_port = listener.port or self._listen(listener).address[1]
             host, port = listener.advertised or (listener.host, listener.port)
-            endpoints[listener.name] = Endpoint(host, port or bound.address[1], listener.protocol)
+            endpoints[listener.name] = Endpoint(host, port or own_port, listener.protocol)
         online = self.replicas.log_dirs.online()
         registration = RegistrationData(
             config.node_id,
@@ -380,11 +380,26 @@ class Broker:
         )
         self.lifecycle.want_fence = self._full
         self.lifecycle.changed = lambda: self._node.changed()
+        log.info("this broker refuses connections until the active controller has registered and unfenced it")
         self.lifecycle.start()
         while self._unconfirmed:
             self._confirm(self._unconfirmed.pop())
 
+    def _listen(self, listener: ListenerConfig) -> Listener:
+        transport = self._node.transports.listener(listener)
+        self._listeners.append(transport.listen(listener.host, listener.port, self.connections.accept(listener.name)))
+        return self._listeners[-1]
+
     def _unfenced(self) -> None:
+        """Begin to serve. Until now, connections were refused, so that clients have turned to other brokers."""
+        if not self.connections.serving:
+            try:
+                for listener in self.config.listeners:
+                    if listener.port:
+                        self._listen(listener)
+            except UsageError as error:
+                self._node._failed(str(error))
+                return
         own, shared = self.config.values.get(MIN_ISR), self._node.metadata.image.config(BROKER, "").get(MIN_ISR)
         if own is not None and shared is not None and own != int(shared):
             log.warning(

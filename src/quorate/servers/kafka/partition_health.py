@@ -82,7 +82,9 @@ def log_problems(config: ServerConfig, replicas: ReplicaManager, coordinators: C
         )
     if waiting := len(offline) - lost:
         problems.append(
-            f"partitions that are offline until broker {node} has compared their replicas: {waiting}. Start all brokers"
+            f"partitions that are offline until broker {node} has compared their replicas: {waiting}. Start all"
+            " brokers, because a stopped one may have records that the others lack. If it is gone for good, give those"
+            f" records up with {_ACCEPT_LOSS}"
         )
     if damaged := sum(replica.log.health.damage is not None for replica in replicas.all.values()):
         problems.append(

@@ -60,12 +60,12 @@ def _cluster(image: MetadataImage, active: bool) -> Iterator[Family]:
     for topic in image.topics.values():
         partitions += len(topic.partitions)
         for state in topic.partitions:
-            offline += state.leader < 0
+            offline += state.leader < 0 or state.recovering
             not_preferred += state.leader != state.replicas[0]
     fenced = sum(broker.fenced for broker in image.brokers.values())
     prefix = "kafka_controller_kafkacontroller_"
     yield gauge(f"{prefix}activecontrollercount", "1 if this is the active controller", int(active))
-    yield gauge(f"{prefix}offlinepartitionscount", "Partitions without a leader", offline)
+    yield gauge(f"{prefix}offlinepartitionscount", "Partitions without a leader that serves", offline)
     yield gauge(
         f"{prefix}preferredreplicaimbalancecount", "Partitions not led by their preferred replica", not_preferred
     )

@@ -17,7 +17,6 @@ from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import Connection, Environment, Timer
-from quorate.common.health import KAFKA_REQUEST
 from quorate.common.internal_errors import Watchdog
 from quorate.common.net.time_slicing import TimeSlicer
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
@@ -260,7 +259,7 @@ class ClientConnection:
                 and not (self._write_paused or self._muted_until or self._deferred)
             ):
                 frame = frames[0]
-                if not self._server.serving and frame != KAFKA_REQUEST:
+                if not self._server.serving:
                     break
                 is_produce = frame.startswith(_PRODUCE)
                 if in_flight and not (is_produce and self._producing and len(in_flight) < IN_FLIGHT_MAX):
@@ -389,7 +388,7 @@ class SocketServer:
         self.run = run
         self.arrivals = TimeSlicer(env)
         self.serving = True
-        """Whether requests are run. Until a broker can serve, all requests wait except the ``quorate status`` probe."""
+        """Whether requests are run. They wait if a broker must listen before it can serve, to learn its port."""
         self.authorizer: Authorizer | None = None
         """The authorizer for requests. Without one, every request is allowed."""
         self._security = config.security

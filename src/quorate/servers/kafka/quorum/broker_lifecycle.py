@@ -127,7 +127,7 @@ class BrokerLifecycleManager:
         self._shutdown_timer: Timer | None = None
 
     def start(self) -> None:
-        """Register the broker. Call this once its listeners are bound and its logs are recovered."""
+        """Register the broker. Call this once its logs are recovered."""
         self._metadata.listen(self)
         self._metadata.controllers.moved = self._send_next
         self._send_next()

@@ -180,7 +180,9 @@ class Partition:
         if best is not None and log.lost and not (log.rejoined or accepted or recovery.may_replace(best, log)):
             best = None
         if best is None:
-            if log.lost and not (state.recovering or accepted):
+            # The metadata must show an unlimited wait, so that the metrics count it and an operator can end it.
+            is_stuck = log.lost or (recovery.is_overdue(now) and state.isr == (self.broker,))
+            if is_stuck and not (state.recovering or accepted):
                 self._report_damage(state, ((self.broker, -1),), lost=True)
             else:
                 self.events.append(Poll())

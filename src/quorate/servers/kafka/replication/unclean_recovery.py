@@ -48,6 +48,10 @@ class UncleanRecovery:
         """Record where a follower's log ends."""
         self._ends[follower] = (last_fetched_epoch, offset, broker_epoch)
 
+    def is_overdue(self, now: int) -> bool:
+        """Return whether the followers that run have had the time to report."""
+        return now >= self._deadline
+
     def may_replace(self, best: int, log: ReplicaLog) -> bool:
         """Return whether the result of ``choose`` is another replica that may have the records which we have lost."""
         return best != self._broker and self._ends[best][1] >= log.expected_end
@@ -71,7 +75,7 @@ class UncleanRecovery:
         longest = max([log.end_offset, *(end for _, end in ends.values())])
         misses_records = log.incomplete and longest < log.checkpointed_end
         needs_all = (log.lost or log.rejoined or misses_records) and not unclean
-        if len(ends) < len(others) and (now < self._deadline or needs_all):
+        if len(ends) < len(others) and (needs_all or not self.is_overdue(now)):
             return None
         own = (rejoined_epoch(log.last_epoch) if log.rejoined else log.last_epoch, log.end_offset)
         if log.rejoined or (not log.end_offset and any(epoch < -1 for epoch, _ in ends.values())):
