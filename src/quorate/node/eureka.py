@@ -58,7 +58,7 @@ class EurekaProcess:
         https: Environment = env
         if any(peer.secure for peer in config.peers):
             https = env.secured(None, self._contexts(config.peer_tls).client())
-        route = OriginCheck(config.host_names, short_names=True).protect(self._route)
+        route = OriginCheck(config.host_names, short_names=True, only_browsers=True).protect(self._route)
         http = HttpServer(env, route, max_body=EUREKA_BODY_MAX, max_connections=_CONNECTIONS_MAX, backlog=backlog)
         self._listener = port.listen(config.address, config.port, http.accept)
         if not config.login:

@@ -37,12 +37,14 @@ def create_http_server(
 ) -> HttpServer:
     """Return a server that passes requests to ``route``, with the body limits of Consul's endpoints.
 
-    ``hosts`` are the host names by which clients may reach the agent. It is None for a unix socket, which no browser
+    ``hosts`` are the host names by which browsers may reach the agent. It is None for a unix socket, which no browser
     can reach.
     """
+    if hosts is not None:
+        route = OriginCheck(hosts, _HOSTS_SETTING, short_names=True, only_browsers=True).protect(route)
     return HttpServer(
         env,
-        route if hosts is None else OriginCheck(hosts, _HOSTS_SETTING, short_names=True).protect(route),
+        route,
         max_body=consul.max_body,
         on_oversize=consul.larger,
         idle=_IDLE_TIMEOUT,

@@ -44,7 +44,7 @@ class EurekaConfig(NamedTuple):
     context_path: str
     """The path before ``/eureka/``. It is empty, or starts with a slash."""
     host_names: Sequence[str]
-    """The names by which clients may reach the server."""
+    """The names by which browsers may reach the server."""
     login: tuple[str, str] | None
     """The user and the password that requests must have, if any."""
     tls: TlsSettings | None

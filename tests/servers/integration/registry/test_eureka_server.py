@@ -13,6 +13,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 from tests.support.eureka import Eureka
 from tests.support.limits import TIMEOUT_S
@@ -64,6 +65,14 @@ def test_last_server_stays_writable_and_a_restarted_one_copies_it(tmp_path: Path
         wait_until(lambda: main(["status", first.address]) == 1, TIMEOUT_S, "the status shows the missing peer")
         with server(ports[1]):
             assert listed(urls[1]) == ["new"]
+
+
+def test_only_a_browser_needs_a_known_host_name(tmp_path: Path) -> None:
+    with Eureka(tmp_path, original=False) as server, httpx.Client(base_url=f"http://{server.address}") as client:
+        client.headers["Host"] = "host.docker.internal:8761"
+        assert client.post("/eureka/apps/WEB", json=registration("WEB", "a")).status_code == 204
+        assert client.get("/eureka/apps").status_code == 200
+        assert client.get("/eureka/apps", headers={"Accept-Language": "en"}).status_code == 403
 
 
 def test_peers_use_tls_a_password_and_a_context_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

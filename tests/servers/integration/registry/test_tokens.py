@@ -112,9 +112,9 @@ def test_cross_site_requests_are_rejected(nodes: RegistryNodes) -> None:
     connection = http.client.HTTPConnection(host, int(port))
     found = []
     for method, headers in (
-        ("GET", {"Host": f"evil.example:{port}"}),
-        ("GET", {"Host": f"localhost:{port}"}),
-        ("GET", {"Host": "registry.example"}),
+        ("GET", {"Host": f"evil.example:{port}", "Accept-Language": "en"}),
+        ("GET", {"Host": f"consul.default.svc:{port}"}),
+        ("GET", {"Host": "registry.example", "Accept-Language": "en"}),
         ("POST", {"Origin": "http://evil.example"}),
         ("POST", {}),
     ):

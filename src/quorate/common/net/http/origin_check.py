@@ -10,6 +10,8 @@ Monitoring systems use host names that the originals' configuration files do not
 by a name. So a monitoring port that is not on loopback accepts reads under any host name, if the client is clearly not
 a browser. This exception ends when the operator lists the allowed names.
 
+Eureka's and Consul's clients may use any name, as with the originals. On those ports, only browsers need a known name.
+
 Sources: RFC 6454, the Fetch standard (forbidden request headers), and the W3C's Fetch Metadata specification.
 """
 
@@ -48,6 +50,7 @@ class OriginCheck:
         current_names: Callable[[], Iterable[str]] = tuple,
         *,
         short_names: bool = False,
+        only_browsers: bool = False,
     ) -> None:
         """Create a check for one process.
 
@@ -58,12 +61,14 @@ class OriginCheck:
             current_names: Returns further host names, which may change while the process runs.
             short_names: Accepts every name without a dot, such as a container's. Public DNS has no such names, so a
                 web site cannot have one.
+            only_browsers: Accepts every name from a client that sends none of a browser's headers.
         """
         self._listed = os.environ.get(HOSTS, "").replace(",", " ").split()
         self._names = {_name(name) for name in (_LOCAL, f"*.{_LOCAL}", os.uname().nodename, *names, *self._listed)}
         self._domains = tuple(name[1:] for name in self._names if name.startswith("*."))
         self._setting = setting
         self._short_names = short_names
+        self._only_browsers = only_browsers
         self._current_names = current_names
         self._known: dict[str, bool] = {}
         """Cached results by Host header."""
@@ -77,8 +82,10 @@ class OriginCheck:
         def route(request: Request) -> Response | Pending:
             mutation = is_mutation(request)
             host = request.headers.get("host", "")
-            if not self._is_ours(host) and (mutation or not monitors or _may_be_browser(request)):
-                return self._refuse(_name(host))
+            if not self._is_ours(host):
+                is_monitor = monitors and not (mutation or _may_be_browser(request))
+                if not (is_monitor or (self._only_browsers and not _has_browser_headers(request))):
+                    return self._refuse(_name(host))
             if mutation and _is_foreign(request, host):
                 return error_response(403, "cross-site requests must not change state")
             return router(request)
@@ -139,6 +146,19 @@ def _may_be_browser(request: Request) -> bool:
         or "range" in headers
         or "Mozilla" in headers.get("user-agent", "")
     )
+
+
+def _has_browser_headers(request: Request) -> bool:
+    """Return whether the request has a header by which browsers differ from HTTP libraries.
+
+    A browser sends Origin with each request other than GET and HEAD. It adds Accept-Language to every request. A page
+    can change the value of that header, and User-Agent, but the Fetch standard gives it no way to omit the header.
+    """
+    headers = request.headers
+    if "origin" in headers or "sec-fetch-site" in headers or "Mozilla" in headers.get("user-agent", ""):
+        return True
+    # Node's fetch sends Accept-Language too. Unlike a browser, it sends Sec-Fetch-Mode without Sec-Fetch-Site.
+    return "accept-language" in headers and "sec-fetch-mode" not in headers
 
 
 def _is_foreign(request: Request, host: str) -> bool:

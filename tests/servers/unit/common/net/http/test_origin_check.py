@@ -95,3 +95,21 @@ def test_short_names_are_those_without_a_dot(host: str, status: int) -> None:
     assert status_of("PUT", headers, origin_check=origin_check) == status
     assert status_of("PUT", headers | {"origin": "http://evil.example"}, origin_check=origin_check) == 403
     assert status_of("GET", headers) == 403
+
+
+@pytest.mark.parametrize(
+    ("method", "headers", "status"),
+    [
+        ("POST", {"user-agent": "Apache-HttpClient/5.5", "accept-encoding": "gzip, x-gzip, deflate"}, 200),
+        ("GET", {"user-agent": "python-requests/2.32", "accept-encoding": "gzip, deflate"}, 200),
+        ("PUT", {"user-agent": "node", "accept-language": "*", "sec-fetch-mode": "cors"}, 200),
+        ("GET", {"user-agent": "Mozilla/5.0"}, 403),
+        ("GET", {"user-agent": "node", "accept-language": "*"}, 403),
+        ("GET", {"accept-language": ""}, 403),
+        ("GET", {"accept-language": "*", "sec-fetch-mode": "cors", "sec-fetch-site": "same-origin"}, 403),
+        ("POST", {"origin": "http://eureka.default.svc"}, 403),
+    ],
+)
+def test_unknown_host_is_refused_only_for_browsers(method: str, headers: dict[str, str], status: int) -> None:
+    origin_check = OriginCheck(only_browsers=True)
+    assert status_of(method, {"host": "eureka.default.svc", **headers}, origin_check=origin_check) == status
