@@ -15,6 +15,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
+from quorate.cluster.services.consul import has_bridge
 from quorate.cluster.services.database import DATABASES
 from quorate.cluster.services.table import ADMIN, ClusterOptions, Security, Service, StatusProbe
 from quorate.common.extras import importing
@@ -85,8 +86,8 @@ def secured_options(
     found = {name: security for name, security in _parse(tables, file).items() if name in needed}
     if "sentinel" in found:
         found["redis"] = found["sentinel"]
-    if "consul" in started and found.get("zookeeper", Security()).tls:
-        raise ConfigError("zookeeper: tls cannot be used beside consul, whose bridge connects without TLS", file)
+    if "consul" in started and has_bridge(options.settings) and found.get("zookeeper", Security()).tls:
+        raise ConfigError("zookeeper: tls cannot be used with the bridge to Curator, which connects without TLS", file)
     kafka = found.get("kafka", Security())
     if kafka.tls and not (kafka.users or kafka.mutual) and "authorizer.class.name" in options.settings.get("kafka", {}):
         raise ConfigError(

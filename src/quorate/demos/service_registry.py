@@ -19,7 +19,7 @@ from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo
 from quorate.demos.probes import get, send, send_word
 from quorate.demos.registry_state import RegistryState
-from quorate.testing import Cluster, Member, Service
+from quorate.testing import Cluster, Member, Registry, Service
 
 PATH = "/services/web"
 SESSION_TIMEOUT = 4 * SECOND
@@ -120,7 +120,7 @@ def partition(demo: Demo, ensemble: Service, registry: Service) -> None:
 
 
 def run(demo: Demo) -> None:
-    with Cluster(registry=3) as cluster:
+    with Cluster(registry=Registry(3, config={"zookeeper.curator_path": "/services"})) as cluster:
         ensemble, registry = cluster.zookeeper, cluster.registry
         zk = connect(ensemble.hosts, 30)
         zk.ensure_path(PATH)

@@ -136,6 +136,7 @@ class Registry(Spec):
     """Consul's server agents, together with a ZooKeeper ensemble for Curator's clients.
 
     ``config`` has the keys of Consul's configuration, such as ``session_ttl_min`` or ``limits.kv_max_value_size``.
+    The ensemble is a separate registry, unless ``zookeeper.curator_path`` turns on the bridge to it.
 
     Examples:
         >>> from quorate.testing import Cluster, Registry

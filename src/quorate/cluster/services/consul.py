@@ -1,4 +1,4 @@
-"""The service table entry for Consul's server agents. They also serve Eureka's API, and run the Curator bridge."""
+"""The service table entry for Consul's server agents. They also serve Eureka's API, and can bridge to Curator."""
 
 import base64
 import hashlib
@@ -27,6 +27,12 @@ STATUS_PATH = "/quorate/v1/server"
 """The path on an agent's HTTP port that has its role and progress. It needs no token."""
 
 
+def has_bridge(settings: Mapping[str, Mapping[str, str]]) -> bool:
+    """Return whether the user's settings, which are grouped by service, ask for the bridge to Curator."""
+    own = settings.get("consul", {})
+    return any(key.startswith("zookeeper.") for key in own) and own.get("zookeeper.curator_path") != "off"
+
+
 def _files(layout: MemberLayout) -> dict[str, str]:
     options, ports = layout.options, layout.ports
     values: dict[str, object] = {
@@ -44,7 +50,7 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         values["eureka.safeguards"] = False
     if "eureka" in ports:
         values["eureka.listen"] = f"{options.bind}:{ports['eureka']}"
-    if "zookeeper" in layout.started:
+    if "zookeeper" in layout.started and has_bridge(options.settings):
         ensemble = layout.platform["zookeeper"]
         values["zookeeper.ensemble"] = ",".join(f"{options.local_host}:{other['client']}" for other in ensemble)
         if password := layout.security("zookeeper").password:

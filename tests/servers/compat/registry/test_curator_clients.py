@@ -119,16 +119,16 @@ def test_dubbo_finds_its_instances_beside_a_service_of_the_same_name(tmp_path: P
 
         try:
             assert dubbo.execute("register first 10.0.0.7 20880") == "done"
-            wait_until(lambda: bool(node.request("GET", "/v1/catalog/service/first")), TIMEOUT_S, "it is imported")
             register("first")
             register("later")
             wait_until(lambda: dubbo.execute("find later") != "", TIMEOUT_S, "the later registration is published")
-            assert dubbo.execute("find first") == "10.0.0.7:20880"
+            wait_until(lambda: dubbo.execute("find first") == "10.0.0.7:20880", TIMEOUT_S, "only Dubbo's znode is left")
 
             assert dubbo.execute("register later 10.0.0.8 20880") == "done"
             wait_until(lambda: dubbo.execute("find later") == "10.0.0.8:20880", TIMEOUT_S, "our znode is withdrawn")
             for name in ("first", "later"):
                 assert f"/services/{name} is not updated" in node.process.output()
+                assert [one["ServicePort"] for one in node.request("GET", f"/v1/catalog/service/{name}")] == [80]
             assert "org.apache.dubbo.registry.zookeeper.ZookeeperInstance" in node.process.output()
         finally:
             dubbo.close()

@@ -228,9 +228,7 @@ def test_subtrees_of_other_programs_are_left_alone(
             assert (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion == changes
             assert f"/services/{name} is not updated" in caplog.text
             assert all([await exists(client, f"/services/{name}{path}") for path in znodes])
-
-        assert "belongs to another framework" in await call(two.deregister, Key("dubbo", "d1", "addr-10-0-0-7"))
-        assert await exists(client, "/services/dubbo/d1")
+            assert {instance.id for instance in two.catalog.instances(name)} == {"w1", "w2"}
 
         # Consumers keep reading while their providers restart, so publishing resumes only after a while.
         await call(client.send, requests.delete("/services/dubbo/d1"))

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import http.client
+import json
 import signal
 import socket
 import subprocess
@@ -242,6 +243,16 @@ def test_eureka_lease_lasts_twice_and_no_cached_list_survives_an_advance_or_a_re
             assert eureka.get("SHOP").status_code == 200
             remove()
             assert eureka.get("SHOP").status_code == 404
+
+
+def test_registry_bridges_to_zookeeper_only_on_request(cluster: Cluster) -> None:
+    def ensembles(cluster: Cluster) -> set[str | None]:
+        files = Path(cluster.data_dir).rglob("consul.json")
+        return {json.loads(file.read_text()).get("zookeeper", {}).get("ensemble") for file in files}
+
+    assert ensembles(cluster) == {None}
+    with Cluster(registry=Registry(1, config={"zookeeper.curator_path": "/services"})) as bridged:
+        assert ensembles(bridged) == {bridged.zookeeper.hosts}
 
 
 def test_an_agents_cache_follows_the_clock_and_a_reset_empties_it(cluster: Cluster) -> None:

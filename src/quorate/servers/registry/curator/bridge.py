@@ -14,8 +14,8 @@ shows its own record. Every member follows the znodes, and the leader writes in 
 
 Other frameworks, such as Dubbo, keep their own payloads under the same base, and their clients cannot read our
 payloads. So if other programs have znodes for a service, the registry publishes in their format. A format that the
-registry cannot write is *foreign*. A service with foreign znodes is *withheld*: the registry publishes nothing there
-and deletes its own znodes.
+registry cannot write is *foreign*. A foreign znode is never imported, because its port may speak any protocol. A
+service with foreign znodes is *withheld*: the registry publishes nothing there and deletes its own znodes.
 
 Curator deletes and recreates each znode when its client reconnects, so removals are delayed briefly.
 
@@ -172,11 +172,8 @@ class CuratorBridge:
 
         def synced(current: bool) -> None:
             paths = list(self._paths.get(_twin(key), ()))
-            foreign = next((path for path in paths if self._formats[path] not in _WRITABLE), None)
             if not current:
                 done(f"{key.id} was registered by a Curator client, and its ZooKeeper ensemble cannot be reached")
-            elif foreign is not None:
-                done(f"{self._base}/{foreign} belongs to another framework, and only that framework can remove it")
             elif not paths:
                 self._registry.transact(plan, done)
             else:
@@ -250,7 +247,7 @@ class CuratorBridge:
         if found := _format(node, fields):
             self._formats[path] = found
             self._counts.setdefault(service, Counter())[found] += 1
-        instance = None if fields is None else _instance(service, fields, node.stat)
+        instance = None if fields is None or found not in _WRITABLE else _instance(service, fields, node.stat)
         if instance is not None:
             self._imported[path] = instance
             self._paths.setdefault(instance.key, {})[path] = None
