@@ -97,12 +97,16 @@ def measure(target: ClusterUnderTest, topic: str, load: Load, seconds: float) ->
 
 def latency(bench: Bench) -> Iterator[Sample]:
     """Measure the end-to-end latency from producer to consumer, one record at a time."""
-    for kind in bench.comparison.schedule():
+
+    def run(kind: str) -> Figures:
         target = bench.shared[kind]
         # On a new topic, the consumer cannot mistake an old record for the expected one.
         with target.topic(1) as topic:
-            figures = target.worker("trip", topic, int(200 * bench.comparison.seconds), "100", "all")
-        yield Sample(kind, figures, "one record at a time, acks=all")
+            return target.worker("trip", topic, int(200 * bench.comparison.seconds), "100", "all")
+
+    bench.warm_up(run, 0.05)
+    for kind in bench.comparison.schedule():
+        yield Sample(kind, run(kind), "one record at a time, acks=all")
 
 
 def producers(bench: Bench) -> Iterator[Sample]:

@@ -63,6 +63,9 @@ EUREKA_API: Final = Api(
     ("PUT", "/eureka/apps/S{s}/i{n}?status=UP"),
     "/eureka/apps/WEB",
 )
+_EUREKA_CANCEL: Final = ("DELETE", "/eureka/apps/S{s}/i{n}")
+_REGISTRATION_WARM_UPS: Final = 5
+"""The warm-up of registrations takes this many times ``--warm-up``, because the JIT compiler has most work there."""
 
 
 def load(
@@ -114,7 +117,6 @@ class _Loads:
         self._warm_up = warm_up
         for server in servers.values():
             calls(server, api.web, "--count", WEB_INSTANCES, "--clients", 1)
-        self._warm(api.web, "--keys", WEB_INSTANCES)
 
     def _warm(self, request: tuple[str, ...], *options: object) -> None:
         if self._warm_up and ORIGINAL in self._servers:
@@ -126,6 +128,16 @@ class _Loads:
             yield Sample(
                 kind, calls(self._servers[kind], request, *options, "--seconds", self._comparison.seconds), name
             )
+
+    def warm_registrations(self, api: Api, count: int) -> None:
+        """Let the original register and cancel ``count`` instances repeatedly.
+
+        Registering known instances again would not do, because new instances and applications take other code paths.
+        """
+        deadline = time.monotonic() + _REGISTRATION_WARM_UPS * self._warm_up
+        while ORIGINAL in self._servers and time.monotonic() < deadline:
+            calls(self._servers[ORIGINAL], api.register, "--count", count)
+            calls(self._servers[ORIGINAL], _EUREKA_CANCEL, "--count", count)
 
     def register(self, name: str, request: tuple[str, ...], count: int) -> Iterator[Sample]:
         """Register ``count`` instances, an equal part in each round."""
@@ -163,6 +175,7 @@ def eureka(comparison: Comparison, *, standalone: bool = True) -> Iterator[Sampl
     with running(comparison, EUREKA, standalone=standalone) as servers:
         loads = _Loads(comparison, servers, api, 0 if comparison.quick else comparison.arguments.warm_up)
         yield from loads.steady(f"read a service of {WEB_INSTANCES} instances", ("GET", api.read))
+        loads.warm_registrations(api, count)
         yield from loads.register(f"register {count:,}", api.register, count)
         yield from loads.steady(f"heartbeats of {count:,}", api.heartbeat, "--keys", count)
         yield from loads.steady(f"read all {count:,}", ("GET", "/eureka/apps"), "--clients", 4)
