@@ -19,9 +19,9 @@ from quorate.servers.kafka.storage_format import FormatPlan
 pytestmark = pytest.mark.slow
 
 
-def evidence(nodes: Nodes, node: int) -> Health | None:
+def evidence(nodes: Nodes, node: int, *, controller: bool = False) -> Health | None:
     (probe,), responses = SERVICE.probes, list[bytes]()
-    address = nodes.address(node), PORT if nodes.nodes[node].broker else CONTROLLER_PORT
+    address = nodes.address(node), CONTROLLER_PORT if controller or not nodes.nodes[node].broker else PORT
     OneShot(nodes.client_env, address, probe.request, probe.is_complete, SECOND, responses.append)
     nodes.until(lambda: bool(responses))
     return SERVICE.evidence(responses)
@@ -69,15 +69,14 @@ def test_a_cut_off_node_knows_it_without_the_others(who: str) -> None:
     assert not reported[-1]
 
 
-def test_a_broker_that_holds_its_requests_says_why() -> None:
+def test_a_starting_broker_refuses_clients_and_its_controller_says_why() -> None:
     nodes = started(3)
     for node in (1, 2, 3):
         nodes.kill(node)
     nodes.start(1)
     nodes.advance(3)
-    held = Client(nodes, 1).begin(Api.API_VERSIONS, 3, client_software_name="a", client_software_version="1")
-    assert status(nodes).states == {"1": NOT_SERVING}
-    assert held() is None
+    assert Client(nodes, 1).close_reason == "connection refused"
+    assert verdict_of({"1": evidence(nodes, 1, controller=True)}, members_only=False).states == {"1": NOT_SERVING}
 
 
 def test_a_controller_that_was_formatted_for_another_cluster_is_named() -> None:
@@ -88,7 +87,7 @@ def test_a_controller_that_was_formatted_for_another_cluster_is_named() -> None:
     nodes = OwnIds(3)
     nodes.kill(3)
     nodes.advance(3)
-    (problem,) = status(nodes, 1).problems
+    (problem,) = verdict_of({"1": evidence(nodes, 1, controller=True)}, members_only=False).problems
     assert "Another cluster's member runs as controller 2." in problem
 
 
