@@ -63,7 +63,8 @@ def _number(text: str) -> float:
 def _compared(section: str, row: str, figures: Sequence[str], ratios: str) -> Result:
     if len(figures) != 3 or ratios.count(" / ") != 1:
         raise MissingRowError(f"{section}: {row!r} has {figures}, expected both builds and the original")
-    return Result(figures[:2], figures[2], [_number(ratio) for ratio in ratios.split(" / ")])
+    measured = 1 if figures[1] == "–" else 2
+    return Result(figures[:measured], figures[2], [_number(ratio) for ratio in ratios.split(" / ")[:measured]])
 
 
 def load(column: int, section: str, row: str) -> Result:
