@@ -319,6 +319,7 @@ def test_copy_does_not_mix_with_the_original(copied: tuple[int, ...], dynamic: b
     nodes.advance(5)
     create(Client(nodes, 2), "original", replication_factor=1)
     if len(copies) > 1:
+        nodes.until(lambda: not nodes.nodes[COPY + 1].quorum_problem)
         create(Client(nodes, COPY + 1), "copy", replication_factor=1)
     nodes.advance(3)
     assert not nodes.stopped
