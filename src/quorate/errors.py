@@ -26,6 +26,16 @@ class UnavailableError(UsageError):
     """
 
 
+class NewerFormatError(UsageError):
+    """A later Quorate has written a file in a format that this one cannot read. The file is not damaged."""
+
+    def __init__(self, file: str, found: int, supported: int) -> None:
+        super().__init__(
+            f"{file} has format version {found}, but this Quorate reads only up to version {supported}."
+            " The file was not changed. Upgrade Quorate to open it"
+        )
+
+
 class MissingExtraError(UsageError, ModuleNotFoundError):
     """An optional dependency is not installed. The message has the command that installs it."""
 

@@ -28,7 +28,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from quorate import __version__
+from quorate import __version__, formats
 from quorate.cluster import ownership
 from quorate.cluster.member import LOG, MemberSpec
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, default_services, seats
@@ -468,6 +468,7 @@ def _recorded(marker: str) -> _Marker:
         with open(marker, "rb") as file:
             found = json.loads(file.read(1 << 20))
         layout = found["layout"]
+        formats.check_version(marker, layout, LAYOUT)
         if layout == LAYOUT:
             members = {**found.get("members", {})}
             for service, number in (name.split("/") for name in members):

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final
 
+from quorate import formats
 from quorate.errors import UsageError
 from quorate.explore.data import EntryKind
 from quorate.explore.footprints import stable_name
@@ -40,6 +41,7 @@ def has(known: Collection[str], outcome: ExperimentOutcome) -> bool:
 
 def read(path: Path) -> frozenset[str]:
     """Return the lines of a file. Raises UsageError."""
+    formats.check_files([path])
     try:
         lines = [line.strip() for line in path.read_text(encoding="utf-8-sig", errors="replace").splitlines()]
     except OSError as error:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from quorate import formats
 from quorate.cluster.data_dir import container_folder
 from quorate.cluster.description import Site
 from quorate.cluster.services import SERVICES
@@ -62,6 +63,7 @@ def _own_addresses(folder: str, name: str) -> set[str]:
 def _recorded(file: Path) -> tuple[str, list[str]]:
     try:
         record = json.loads(file.read_bytes())
+        formats.check_object(str(file), record)
         subnet = record["subnet"]
         if not re.fullmatch(r"127(\.(1?\d?\d|2[0-4]\d|25[0-5])){2}", subnet, re.ASCII):
             raise ValueError(f"expected a loopback subnet, found {subnet!r}")

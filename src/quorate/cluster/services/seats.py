@@ -12,6 +12,7 @@ from itertools import product
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from quorate import formats
 from quorate.errors import UsageError
 
 FILE: Final = "seat.json"
@@ -106,6 +107,7 @@ def recorded(folders: Iterable[str]) -> dict[str, Seat]:
         file = Path(folder, FILE)
         try:
             record = json.loads(file.read_bytes())
+            formats.check_object(str(file), record)
             found[folder] = Seat(str(record["id"]), frozenset(map(str, record["voters"])), str(record["role"]))
         except (FileNotFoundError, NotADirectoryError):
             continue

@@ -9,9 +9,10 @@ import os
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from quorate import formats
 from quorate.cluster.data_dir import MARKER
 from quorate.cluster.uniform.settings import canonical, checked, shown
-from quorate.errors import UsageError
+from quorate.errors import NewerFormatError, UsageError
 from quorate.runtime.disk.atomic_write import replace
 
 FILE = "settings.json"
@@ -38,11 +39,14 @@ class KeptOptions:
         try:
             with open(self.path, "rb") as file:
                 found = json.load(file)
+            formats.check_object(self.path, found)
             self.security = {**found["security"]}
             for name, value in found["set"].items():
                 service, _, key = name.partition(".")
                 service, key = checked(service, key, value)
                 self.settings[f"{service}.{key}"] = value
+        except NewerFormatError:
+            raise
         except UsageError as error:
             raise UsageError(f"{self.path}: {error}") from None
         except OSError as error:

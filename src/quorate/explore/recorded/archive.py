@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgpack
 
+from quorate import formats
 from quorate.errors import UsageError
 from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
@@ -20,7 +21,9 @@ from quorate.explore.recorded.kinds import Contender, RecordedTraffic, RequestKi
 from quorate.explore.recorded.references import Column, Reference, Slot
 from quorate.explore.workload import Point
 
-_FORMAT: Final = "quorate recording 3"
+_NAME: Final = "quorate recording "
+_VERSION: Final = 3
+_FORMAT: Final = f"{_NAME}{_VERSION}"
 
 
 def default_path(scenario: Path) -> Path:
@@ -59,7 +62,9 @@ def read(path: Path) -> RecordedTraffic:
     """Return the traffic in a file. Raises UsageError."""
     try:
         data = gzip.decompress(path.read_bytes())
-        found_format, fields, contents = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
+        found_format, *parts = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
+        formats.check_version(str(path), int(found_format.removeprefix(_NAME)), _VERSION)
+        fields, contents = parts
         if found_format != _FORMAT:
             raise ValueError(found_format)
         kinds = [_kind(kind, contents) for kind in fields["kinds"]]

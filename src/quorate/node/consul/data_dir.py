@@ -1,14 +1,16 @@
 """An agent's data directory: its lock, the node's ID, the gossip key and the journal."""
 
 import os
+from pathlib import Path
 from uuid import UUID
 
+from quorate import formats
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.node.consul import keyring
 from quorate.runtime.disk import atomic_write
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.servers.consul.agent.journal import FOLDER, Journal
+from quorate.servers.consul.agent.journal import FOLDER, PATH, Journal
 from quorate.servers.consul.agent.takeover import read_consul_data
 from quorate.servers.consul.config.model import AgentConfig
 
@@ -20,7 +22,7 @@ class DataDir:
     """The locked data directory. Without ``data_dir``, or with ``-dev``, nothing is kept.
 
     Raises:
-        UsageError: The directory is in use, or cannot be written.
+        UsageError: The directory is in use, cannot be written, or has a newer format.
         StorageError: A file is damaged.
     """
 
@@ -33,6 +35,7 @@ class DataDir:
         self.node_id = config.node_id or str(UUID(bytes=env.secret(16)))
         try:
             if disk is not None:
+                formats.check_files([Path(disk.root, PATH)])
                 disk.lock()
                 disk.make_folder(FOLDER)
                 # Make the directory private, because the journal contains ACL tokens.

@@ -7,9 +7,10 @@ import os
 import secrets
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
+from quorate import formats
 from quorate.common.address import names_this_machine
 from quorate.common.disk import Operation, Sync
 from quorate.errors import ConfigError, UnavailableError, UsageError
@@ -21,9 +22,13 @@ from quorate.runtime.net import container
 from quorate.runtime.process import syscalls
 from quorate.servers.kafka.config.server import ScramUser, ServerConfig
 from quorate.servers.kafka.controller.quotas_and_credentials import scram_record
+from quorate.servers.kafka.log.file_names import MANIFEST, TOPIC_IDS
+from quorate.servers.kafka.log.manifest import unpack_manifest
 from quorate.servers.kafka.log.meta_properties import id_text
 from quorate.servers.kafka.log_dir_checks import Survey
 from quorate.servers.kafka.metadata.checkpoint import Voter
+from quorate.servers.kafka.quorum import kraft_import
+from quorate.servers.kafka.quorum.metadata_copy import COPY
 from quorate.servers.kafka.storage_format import FormatPlan, format_node
 
 LOCK = ".lock"
@@ -50,6 +55,19 @@ def survey(config: ServerConfig) -> Survey:
     config.metadata_dir = names.get(os.path.realpath(config.metadata_dir), config.metadata_dir)
     with _readers() as disks:
         return Survey(disks, config, {})
+
+
+def check_formats(config: ServerConfig) -> None:
+    """Raise NewerFormatError if a later Quorate has written one of the node's files.
+
+    The logs are recovered one by one, so a refusal during the recovery would come after others have been changed.
+    """
+    formats.check_files([Path(config.metadata_dir, kraft_import.FOLDER, COPY)])
+    for folder in map(Path, config.log_dirs):
+        formats.check_files([folder / TOPIC_IDS])
+        with suppress(OSError):  # The recovery takes a failed directory offline.
+            for path in folder.glob(f"*/{MANIFEST}"):
+                unpack_manifest(path.read_bytes(), str(path))
 
 
 def format_directories(config: ServerConfig, plan: FormatPlan) -> list[str]:

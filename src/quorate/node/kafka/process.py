@@ -88,6 +88,7 @@ class KafkaProcess:
         try:
             found = directories.survey(config)
             found.require_startable()
+            directories.check_formats(config)
             self._lock_folders()
             self._check_addresses()
             if config.controller:

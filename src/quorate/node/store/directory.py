@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from quorate import formats
 from quorate.errors import ConfigError, CorruptionError, UsageError
 from quorate.node.store.config import KvConfig
 from quorate.runtime.disk import atomic_write
@@ -88,7 +89,10 @@ def read(config: KvConfig) -> Identity | None:
             return None
     if not text or checksum != b"%08x\n" % crc32(text):
         raise CorruptionError(str(path), 0, f"the file is damaged. {_repair_advice(config)}")
-    return Identity(**json.loads(text))
+    fields = json.loads(text)
+    formats.check_object(str(path), fields)
+    fields.pop("version", None)
+    return Identity(**fields)
 
 
 def create(config: KvConfig, *, joins: bool, restored: bool = False) -> None:

@@ -9,7 +9,9 @@ import shlex
 import stat
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 
+from quorate import formats
 from quorate.common import properties
 from quorate.common.disk import Disk
 from quorate.common.histogram import Histogram
@@ -42,6 +44,7 @@ from quorate.servers.zookeeper.admin.metrics import MetricsEndpoint
 from quorate.servers.zookeeper.admin.privileged_commands import PrivilegedCommands
 from quorate.servers.zookeeper.config.dynamic_files import FALLBACK_ACTIVE, DynamicFiles
 from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.persistence import member_list_file, term_file, volumes
 from quorate.servers.zookeeper.persistence.member_list_file import MemberListFile
 from quorate.servers.zookeeper.persistence.purge import Purger
 from quorate.servers.zookeeper.persistence.store import Store, StoreSettings
@@ -85,6 +88,7 @@ class MemberProcess:
 
             addresses = filter(None, (config.client_address, config.secure_address))
             Injector(env.interception).intercept((address.port for address in addresses), ZooKeeperAdapter)
+        _check_formats(config)
         self._disks = self._open_disks()
         log_disk, data_disk = self._disks[-1], self._disks[0]
         settings = StoreSettings(
@@ -288,6 +292,12 @@ def open_dynamic_files(
     # The file may hold passwords, and other users may need to read it. So new files get its owner and permissions.
     disk = FileDisk(folder, loop_, sync=config.force_sync, like=os.stat(path))
     return DynamicFiles(disk, config, path), disk
+
+
+def _check_formats(config: MemberConfig) -> None:
+    """Raise NewerFormatError before the recovery changes a file. Their readers would take these files for damaged."""
+    names = (term_file.PATH, member_list_file.PATH, volumes.PATH)
+    formats.check_files(Path(folder, name) for folder in (config.data_dir, config.data_log_dir) for name in names)
 
 
 def open_ports(config: MemberConfig) -> Iterator[OpenPort]:

@@ -16,6 +16,7 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
+from quorate import formats
 from quorate.common.disk import Disk, Done, Sync, Write
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND
@@ -44,15 +45,17 @@ def read(disk: Disk, member: int, folder: str) -> bytes:
 
     Raises:
         CorruptionError: The directory belongs to another member.
+        NewerFormatError: The file has a later version.
         StorageError: The disk failed.
     """
     if not disk.exists(FILE):
         return b""
     data = disk.read(FILE, 0, _CHECKED + 4)
-    if crc32(data[:_CHECKED]).to_bytes(4) != data[_CHECKED:] or _HEADER.unpack_from(data)[:2] != (_MAGIC, _VERSION):
+    if crc32(data[:_CHECKED]).to_bytes(4) != data[_CHECKED:] or not data.startswith(_MAGIC):
         log.warning("%s%s: offset 0: the file is damaged; this start cannot check the log's length", folder, FILE)
         return b""
-    _, _, owner, length = _HEADER.unpack_from(data)
+    _, version, owner, length = _HEADER.unpack_from(data)
+    formats.check_version(folder + FILE, version, _VERSION)
     if member and owner and member != owner:
         raise CorruptionError(
             folder + FILE,

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from logging import getLogger
 from typing import TYPE_CHECKING, NamedTuple
 
+from quorate import formats
 from quorate.common.disk import Disk, LogDisk
 from quorate.common.environment import Environment
 from quorate.errors import StorageError, UsageError
@@ -202,6 +203,7 @@ def _remedies(config: "ServerConfig", cluster_id: str, unformatted: Sequence[str
 
 def _read_position(path: str, disk: Disk) -> MetadataPosition | None:
     content = disk.read(METADATA_POSITION) if disk.exists(METADATA_POSITION) else b""
+    formats.check_first_line(f"{path}/{METADATA_POSITION}", content)
     position = unpack_position_file(content)
     if content and position is None:
         log.warning("%s/%s is damaged, and is treated as missing", path, METADATA_POSITION)

@@ -6,7 +6,7 @@ import pytest
 from tests.servers.unit.consensus.paxos.harness import ManualDisk, after_power_loss
 from tests.support.clock import Clock
 
-from quorate.errors import CorruptionError
+from quorate.errors import CorruptionError, NewerFormatError
 from quorate.servers.consensus.superblock import FILE, Superblock, read
 
 
@@ -41,8 +41,10 @@ def test_member_0_skips_the_check_of_the_owner(owner: int, member: int) -> None:
     assert read(stored(owner, b"position"), member, "") == b"position"
 
 
-def test_superblock_of_another_format_is_not_believed() -> None:
+def test_newer_superblock_is_refused_only_if_its_checksum_is_valid() -> None:
     disk = stored(2, b"position")
     disk.files.file(FILE).write(11, b"\2")
-    disk.files.file(FILE).write(508, crc32(disk.read(FILE, 0, 508)).to_bytes(4))
     assert read(disk, 2, "") == b""
+    disk.files.file(FILE).write(508, crc32(disk.read(FILE, 0, 508)).to_bytes(4))
+    with pytest.raises(NewerFormatError, match="format version 2"):
+        read(disk, 2, "")

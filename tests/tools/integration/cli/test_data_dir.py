@@ -252,7 +252,7 @@ def test_sentinel_state_selects_master_after_change_of_port_and_name(tmp_path: P
     assert sentinel_conf.load(str(tmp_path / "sentinel" / "3" / "sentinel.conf")).config.masters[name].port == moved[2]
 
 
-@pytest.mark.parametrize("layout", [1, 2, 5])
+@pytest.mark.parametrize("layout", [1, 2])
 def test_another_layout_is_refused_and_left_unchanged(tmp_path: Path, layout: int) -> None:
     marker, text = tmp_path / MARKER, json.dumps({"layout": layout, "zookeeper": [{"client": 2181}]})
     ownership.adopt(str(tmp_path))

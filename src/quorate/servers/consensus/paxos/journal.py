@@ -43,6 +43,7 @@ from collections.abc import Iterable, Iterator
 from struct import Struct
 from zlib import crc32
 
+from quorate import formats
 from quorate.common import disk as disks
 from quorate.common.disk import Allocate, Disk, Done, Operation, Remove, Sync, Truncate
 from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, UsageError
@@ -508,6 +509,7 @@ class _Reader:
         if len(head) < HEADER.size or not head.startswith(MAGIC):
             raise UsageError(f"{self.shown} is not a journal: it begins with {head[:8]!r}")
         _, version, number = HEADER.unpack(head)
+        formats.check_version(self.shown, version, VERSION)
         if version != VERSION:
             raise UsageError(f"{self.shown} is a journal of format {version}, expected format {VERSION}")
         if number != self._number:

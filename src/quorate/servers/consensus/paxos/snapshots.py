@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterator
 from struct import Struct
 from zlib import crc32
 
+from quorate import formats
 from quorate.common import disk as disks
 from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync
 from quorate.common.environment import Environment
@@ -160,6 +161,7 @@ class Reader:
         magic, version, self.index, length = _HEAD.unpack(head)
         if magic != MAGIC:
             raise UsageError(f"{self._shown} is not a snapshot: it begins with {magic!r}")
+        formats.check_version(self._shown, version, VERSION)
         if version != VERSION:
             raise UsageError(f"{self._shown} is a snapshot of format {version}, expected format {VERSION}")
         packed = self._read(length)

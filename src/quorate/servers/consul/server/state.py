@@ -5,6 +5,7 @@ import shlex
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
+from quorate import formats
 from quorate.common.disk import Disk, Done, Remove, Rename, Sync, Write
 from quorate.errors import CorruptionError
 from quorate.servers.consensus.paxos.members import PEER, PaxosMember
@@ -175,14 +176,18 @@ def load(disk: Disk, folder: str) -> State | None:
 
     Raises:
         CorruptionError: The file is damaged, or a data directory that belongs to it is missing.
+        NewerFormatError: The file has a later version.
         StorageError: The disk failed.
     """
     if not disk.exists(FILE):
         return None
     advice = advice_for(folder)
     try:
-        state = decode(State, disk.read(FILE))
-    except ValueError as error:
+        data = disk.read(FILE)
+        if isinstance(fields := json.loads(data), dict):
+            formats.check_version(f"{folder}/{FILE}", fields.get("format"), _FORMAT)
+        state = decode(State, data)
+    except (ValueError, RecursionError) as error:
         raise CorruptionError(f"{folder}/{FILE}", 0, f"the file is damaged ({error}); {advice}") from None
     if state.cluster and not disk.exists(f"{state.id}/{STORE}"):
         raise CorruptionError(f"{folder}/{state.id}/{STORE}", 0, f"the directory is missing; {advice}")

@@ -566,7 +566,7 @@ def _read_manifest(volume: Volume, folder: str) -> Manifest | None:
     path = f"{folder}/{MANIFEST}"
     if not volume.disk.exists(path):
         return None
-    manifest = unpack_manifest(volume.disk.read(path))
+    manifest = unpack_manifest(volume.disk.read(path), path)
     if manifest is None:
         log.warning("%s is damaged, and will be rewritten", path)
     return manifest

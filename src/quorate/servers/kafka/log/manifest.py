@@ -9,6 +9,8 @@ import json
 from struct import Struct
 from typing import Final, NamedTuple
 
+from quorate import formats
+from quorate.servers.kafka.log.file_names import MANIFEST
 from quorate.servers.kafka.log.segment import LogSegment
 from quorate.servers.kafka.protocol.checksum import crc32c
 
@@ -89,16 +91,15 @@ def unpack_evidence(content: bytes) -> tuple[int, int, int] | None:
     return _EVIDENCE.unpack(body) if len(body) == _EVIDENCE.size and crc == crc32c(body).to_bytes(4) else None
 
 
-def unpack_manifest(content: bytes) -> Manifest | None:
-    """Decode a manifest, or return None if it is damaged or has another version."""
+def unpack_manifest(content: bytes, path: str = MANIFEST) -> Manifest | None:
+    """Decode a manifest, or return None if it is damaged. Raises NewerFormatError, which names ``path``."""
     if not content:
         return Manifest()
     crc, _, body = content.partition(b"\n")
     if not body or crc != b"%08x" % crc32c(body):
         return None
     fields = json.loads(body)
-    if fields.pop("version") != _VERSION:
-        return None
+    formats.check_version(path, fields.pop("version"), _VERSION)
     fields["unresolved"] = tuple(fields["unresolved"])
     fields["epochs"] = tuple(map(tuple, fields["epochs"]))
     fields["segments"] = tuple(SegmentSummary(*row) for row in fields["segments"])

@@ -19,6 +19,7 @@ from struct import Struct
 from typing import NamedTuple
 from zlib import crc32
 
+from quorate import formats
 from quorate.common.disk import Disk, Operation, Remove, Rename, Sync, Write
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.servers.consensus.terms import TermHistory
@@ -47,7 +48,8 @@ class StoredCopy(NamedTuple):
 
     @staticmethod
     def unpack(data: bytes, path: str) -> "StoredCopy":
-        """Decode the file at ``path``. Raises CorruptionError."""
+        """Decode the file at ``path``. Raises CorruptionError or NewerFormatError."""
+        formats.check_first_line(path, data)
         frames: dict[bytes, list[bytes]] = {}
         at = 0
         while at + _FRAME.size <= len(data):

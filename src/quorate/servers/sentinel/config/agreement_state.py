@@ -8,6 +8,7 @@ from binascii import a2b_base64, b2a_base64, crc32
 from struct import Struct
 from typing import NamedTuple
 
+from quorate import formats
 from quorate.errors import RemoteProtocolError
 from quorate.servers.consensus.paxos import members, wire
 from quorate.servers.consensus.paxos.members import Members
@@ -72,13 +73,14 @@ class AgreementState(NamedTuple):
 
     @classmethod
     def decode(cls, text: str) -> "AgreementState":
-        """Decode the value of the line. Raises ValueError."""
+        """Decode the value of the line. Raises ValueError or NewerFormatError."""
         try:
             data = a2b_base64(text)
             data, checksum = data[: -_CHECKSUM.size], data[-_CHECKSUM.size :]
-            form, owner, group, token, promised, accepted, size = _STATE.unpack_from(data)
-            if checksum != _CHECKSUM.pack(crc32(data)):
+            if not data or checksum != _CHECKSUM.pack(crc32(data)):
                 raise ValueError("wrong checksum")
+            formats.check_version("the line `sentinel agreement`", data[0], _FORMAT)
+            form, owner, group, token, promised, accepted, size = _STATE.unpack_from(data)
             if form != _FORMAT:
                 raise ValueError(f"format {form}, expected {_FORMAT}")
             end = _STATE.size + size

@@ -439,11 +439,11 @@ def test_segment_without_its_state_is_corruption() -> None:
         files.recover()
 
 
-@pytest.mark.parametrize("version", [3, 5])
-def test_journal_of_another_format_is_refused(version: int) -> None:
+@pytest.mark.parametrize(("version", "problem"), [(3, "of format 3, expected format 4"), (5, "has format version 5")])
+def test_journal_of_another_format_is_refused(version: int, problem: str) -> None:
     files, _ = three_segments()
     files.change(8, version.to_bytes(4))
-    with pytest.raises(UsageError, match=f"of format {version}, expected format 4"):
+    with pytest.raises(UsageError, match=problem):
         files.recover()
 
 

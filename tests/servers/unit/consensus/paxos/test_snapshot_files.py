@@ -139,7 +139,8 @@ def reader_of(data: bytes) -> snapshots.Reader:
     ("offset", "byte", "error", "problem"),
     [
         (0, b"X", UsageError, "is not a snapshot"),
-        (11, b"\7", UsageError, "a snapshot of format 7"),
+        (11, b"\2", UsageError, "a snapshot of format 2"),
+        (11, b"\7", UsageError, "has format version 7"),
         (27, b"\0", CorruptionError, "invalid member list"),
         (38, b"\x7f", CorruptionError, "expected at most 16777216"),
     ],

@@ -4,7 +4,7 @@ import pytest
 from crc32c import crc32c
 from tests.servers.unit.kafka.log.log_bench import Bench
 
-from quorate.errors import UsageError
+from quorate.errors import NewerFormatError, UsageError
 from quorate.servers.kafka.log.checkpoints import unpack_epochs
 from quorate.servers.kafka.log.file_names import (
     CLEAN_SHUTDOWN,
@@ -57,8 +57,10 @@ def test_manifest_needs_its_checksum_and_a_known_version() -> None:
     good = pack_manifest(manifest)
     assert unpack_manifest(good) == manifest
     newer = good[9:].replace(b'"version":0', b'"version":1')
-    for bad in (b"00000000\n", good.replace(b"99", b"98"), b"%08x\n%s" % (crc32c(newer), newer)):
+    for bad in (b"00000000\n", good.replace(b"99", b"98"), good[:9] + newer):
         assert unpack_manifest(bad) is None
+    with pytest.raises(NewerFormatError, match="format version 1"):
+        unpack_manifest(b"%08x\n%s" % (crc32c(newer), newer))
 
 
 @pytest.mark.parametrize(
