@@ -94,5 +94,4 @@ def member_config(options: Mapping[str, Any], sid: int, members: Sequence[int], 
         preallocate=options["preallocate"],
         commit_log_count=options["commit_log"],
         purge_interval=10 * tick_ms,
-        admin_enabled=False,
     )

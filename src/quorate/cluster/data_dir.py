@@ -5,6 +5,7 @@ Layout, version 4::
     quorate.json     the marker: the layout version, the ensembles' ports, and the members of the last start
     settings.json    the values of ``--set`` and ``--security`` (``uniform.kept_options``)
     cluster.key      the key with which members authenticate each other
+    redis.password   the generated password for ``--bind`` (``uniform.redis_password``)
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
     .quorate.seal/   the proof that the folder is the user's own (``cluster.ownership``)
     .gitignore       makes Git ignore the whole folder, which has keys and passwords

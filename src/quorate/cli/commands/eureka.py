@@ -35,7 +35,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     hide_arguments(word for word in arguments.properties if "password" in word or "@" in word)
     if arguments.file is None:
-        paths = [os.path.join(folder, f"application{ending}") for folder in _FOLDERS for ending in EXTENSIONS]
+        stems = [os.path.join(folder, name) for name in ("bootstrap", "application") for folder in _FOLDERS]
+        paths = [stem + ending for stem in stems for ending in EXTENSIONS]
     elif os.path.exists(arguments.file):
         paths = [arguments.file]
     else:
@@ -43,6 +44,7 @@ def run(arguments: argparse.Namespace) -> int:
     found = Properties(paths, _read, arguments.properties, os.environ)
     locate = partial(resource_path, classpath=os.path.dirname(paths[0]))
     config = configuration.build(found, locate, arguments.strict_config)
+    configuration.require_all_sources(found, config.address)
     logs.configure(arguments.log_level, None)
     for warning in config.warnings:
         logging.getLogger(__name__).warning("%s", warning)

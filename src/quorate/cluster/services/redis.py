@@ -53,7 +53,10 @@ def _directives(layout: MemberLayout) -> dict[str, object]:
         "repl-diskless-load": "on-empty-db",
     }
     if options.bind != HOST:
-        directives |= {"protected-mode": "no", "replica-announce-ip": options.host_ip}
+        directives["replica-announce-ip"] = options.host_ip
+        if "requirepass" not in directives:
+            # The address is on loopback, or clients need a certificate (``uniform.redis_password``).
+            directives["protected-mode"] = "no"
     if port != master:
         directives["replicaof"] = f"{options.host_ip} {master}"
     if options.faults:

@@ -15,6 +15,7 @@ from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayou
 from quorate.cluster.services.table import Security
 from quorate.cluster.uniform import formatting, settings
 from quorate.cluster.uniform.kept_options import KeptOptions
+from quorate.cluster.uniform.redis_password import with_redis_password
 from quorate.common.address import split_host_port
 from quorate.errors import UsageError
 
@@ -67,6 +68,8 @@ class UniformCluster(NamedTuple):
         started = [name for name in self.services if name not in self.upstream]
         kept = KeptOptions(description.data_dir)
         options = self._options(description, kept, started)
+        if "redis" in started:
+            options = with_redis_password(options, site.data)
         upstream = None
         if self.upstream:
             from quorate.cluster.uniform.upstream import Upstream
@@ -123,8 +126,8 @@ class UniformCluster(NamedTuple):
 def _warn_of_exposure(bind: str) -> None:
     if not bind.startswith("127."):
         sys.stderr.write(
-            f"warning: the client ports listen on {bind}, by default without authentication or encryption. Anyone who "
-            "can reach them can read and change all data, and through Redis write files as your user.\n"
+            f"warning: the client ports listen on {bind}. Except for Redis and the sentinels, they have no "
+            "authentication by default, so anyone who can reach them can read and change their data.\n"
         )
 
 

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from quorate import builds
-from quorate.common.address import join_host_port, split_host_port
+from quorate.common.address import is_loopback, join_host_port, split_host_port
 from quorate.common.environment import Listener, Timer
 from quorate.common.health import Health
 from quorate.common.net.backlog import Backlog
@@ -96,6 +96,14 @@ _SERVING: Final = (_Phase.RUNNING, _Phase.LEAVING)
 
 def check_config(config: AgentConfig) -> None:
     """Raise UsageError if a server cannot start with these settings. This changes nothing on disk."""
+    has_authentication = config.encrypt or config.internal_tls.verify_incoming
+    is_exposed = not (has_authentication or is_loopback(config.bind_addr))
+    if config.acl.enabled and is_exposed and not config.allow_unauthenticated_peers:
+        raise UsageError(
+            f"acl.enabled is set, but any host that reaches {config.bind_addr}:{config.server_port} could join as a"
+            " server, and read and write all data without a token. Set `encrypt` (`consul keygen`) or `verify_incoming`"
+            " on all agents. On a network that you trust, you can set `allow_unauthenticated_peers = true` instead"
+        )
     raft = os.path.join(config.data_dir, RAFT)
     if not config.dev and any(os.path.exists(os.path.join(raft, name)) for name in _CONSULS_DATA):
         raise UsageError(

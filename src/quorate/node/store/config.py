@@ -66,6 +66,8 @@ class KvConfig(NamedTuple):
     cluster: str = "quorate"
     cluster_key: str = ""
     """The path of the key file, or empty if the cluster has no key."""
+    allow_unauthenticated_peers: bool = False
+    """Whether the peer port may be off loopback with neither a key nor TLS."""
     accept_quorum: int = 0
     heartbeat_ms: int = 0
     """The interval between heartbeats, or 0 to derive it from the election timeout."""
@@ -167,6 +169,7 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfi
         members,
         cluster=table.text("cluster", default.cluster),
         cluster_key=_path(table, "cluster_key") if table.has("cluster_key") else "",
+        allow_unauthenticated_peers=table.boolean("allow_unauthenticated_peers", False),
         accept_quorum=accept_quorum,
         heartbeat_ms=heartbeat,
         election_timeout_ms=election,

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from quorate.common.address import split_host_port
+from quorate.common.address import is_loopback, split_host_port
 from quorate.common.disk import Remove, Rename, Sync, Write
 from quorate.common.environment import Environment, Listener
 from quorate.common.net.backlog import Backlog
@@ -15,7 +15,7 @@ from quorate.common.net.http.origin_check import OriginCheck
 from quorate.common.net.http.server import HttpServer
 from quorate.common.security.tls_settings import REQUIRED
 from quorate.common.time_units import MILLISECOND
-from quorate.errors import StorageError, UsageError
+from quorate.errors import ConfigError, StorageError, UsageError
 from quorate.node.ports import open_ports as exposure
 from quorate.node.ports.open_ports import OpenPort
 from quorate.node.store import directory
@@ -155,6 +155,7 @@ class KvProcess:
         self._env = env
         self._config = config
         self._listeners: list[Listener] = []
+        _require_peer_authentication(config)
         tls = self._tls = NodeTls(env, config.tls)
         identity = self._identity = directory.check(config)
         self._warning = ""
@@ -247,6 +248,18 @@ class KvProcess:
         self._tls.close()
         self._store.stop()
         stopped()
+
+
+def _require_peer_authentication(config: KvConfig) -> None:
+    """Raise ConfigError if any host could pose as a member, unless the file allows that."""
+    host, port = config.address("peer")
+    if not (config.cluster_key or config.tls or is_loopback(host) or config.allow_unauthenticated_peers):
+        raise ConfigError(
+            f"kv.cluster_key is missing, so any host that reaches {host}:{port} could change all data as a member."
+            " Create a key with `quorate member key cluster.key`, and set it on all members. On a network that you"
+            " trust, you can set kv.allow_unauthenticated_peers = true instead",
+            config.file,
+        )
 
 
 def open_ports(config: KvConfig) -> Iterator[OpenPort]:

@@ -315,7 +315,8 @@ def open_ports(config: MemberConfig) -> Iterator[OpenPort]:
             yield OpenPort(host, port, "impersonate a member", f"quorum.auth.serverRequireSasl or {by_tls}")
     if config.admin_enabled and not (config.admin_https and config.admin_client_auth):
         host, port = config.admin_address
-        privileges = ", and copy or replace all data if the ACL of / allows it," if config.admin_privileged else ""
+        has_backups = config.admin_snapshot or config.admin_restore
+        privileges = ", and copy or replace all data if the ACL of / allows it," if has_backups else ""
         yield OpenPort(host, port, f"see settings and sessions{privileges}", "admin.serverAddress=127.0.0.1")
     if config.metrics_address is not None:
         host, port = config.metrics_address

@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from quorate.common.address import is_loopback
 from quorate.common.security.tls_settings import (
     JKS,
     NONE,
@@ -31,9 +32,7 @@ _BOOLEANS: Final = dict.fromkeys(("true", "on", "yes", "1"), True) | dict.fromke
 _CLIENT_AUTH: Final = {"none": NONE, "want": OPTIONAL, "need": REQUIRED}
 _HARMLESS: Final = {canonical("spring.application.name")}
 """The properties that describe what the server does anyway."""
-_REASONS: Final = {
-    canonical("spring.config.import"): "imported settings are not read; put them into this file",
-}
+_UNREAD: Final = "the settings of this source cannot be read"
 
 
 class EurekaConfig(NamedTuple):
@@ -85,6 +84,8 @@ def build(properties: Properties, locate: Callable[[str], str], strict: bool = F
         list(values.effective.values()),
         ignored.warnings,
     )
+    for setting in dict.fromkeys(properties.unread):
+        ignored.add(setting, f"no effect: {_UNREAD}; put them into this file")
     registers = properties.get("eureka.client.register-with-eureka")
     if registers is not None and _BOOLEANS.get(registers.value.lower()) is not False:
         ignored.add(registers, "no effect: the server does not list itself as an instance")
@@ -93,8 +94,17 @@ def build(properties: Properties, locate: Callable[[str], str], strict: bool = F
         if key.startswith("springsecurityoauth2"):
             raise setting.error("is not supported, expected spring.security.user.password")
         if key not in _HARMLESS:
-            ignored.add(setting, ": ".join(filter(None, ("no effect", _REASONS.get(key)))))
+            ignored.add(setting, "no effect")
     return config
+
+
+def require_all_sources(properties: Properties, address: str) -> None:
+    """Raise ConfigError if a server at ``address`` would be open to the network without some of its settings."""
+    if properties.unread and not is_loopback(address):
+        raise properties.unread[0].error(
+            f"{_UNREAD}, and they may include a password or TLS. Put them into the file and remove this property,"
+            f" or set {ADDRESS}=127.0.0.1"
+        )
 
 
 class _Values:

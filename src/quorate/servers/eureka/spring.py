@@ -17,6 +17,9 @@ from quorate.errors import ConfigError
 
 EXTENSIONS: Final = (".yaml", ".yml", ".properties")
 """The endings of the files in one folder. A later file overrides an earlier one."""
+_OPTIONAL: Final = "optional:"
+_NOT_A_FILE: Final = re.compile(r"(?!file:|classpath:)[\w*-]+:|.*\*")
+"""Matches an import that is not a single file or folder, such as ``configserver:``, ``vault:`` or a wildcard."""
 _JSON: Final = "SPRING_APPLICATION_JSON"
 _OWN_VARIABLE: Final = re.compile(r"(?i)(eureka[._](server|client|instance)|server[._]ssl)[._]")
 """Matches the variables that can only be meant for this server."""
@@ -41,6 +44,9 @@ _OWN_HOST: Final = {canonical(f"spring.cloud.client.{name}"): "localhost" for na
 """The properties in which Spring Cloud names this machine."""
 
 
+_IMPORT: Final = canonical("spring.config.import")
+
+
 def resource_path(resource: str, classpath: str) -> str:
     """Return the path of a Spring resource. ``classpath`` is the folder of the application's own resources."""
     if resource.startswith("classpath:"):
@@ -56,6 +62,9 @@ class Properties:
         read: Returns the text of a file, or None if it does not exist.
         arguments: The words of the command line. Only ``--KEY=VALUE`` and ``-DKEY=VALUE`` count.
         variables: The environment variables.
+
+    Attributes:
+        unread: The properties that name a source of settings which cannot be read, such as a config server.
     """
 
     def __init__(
@@ -69,16 +78,20 @@ class Properties:
         self._variables = _document(Setting(name, value, name) for name, value in variables.items())
         self._overrides = _document(_overrides(arguments, variables))
         self._files: Document = {}
-        classpath = os.path.dirname(paths[0])
-        paths = self._locations("spring.config.location", classpath) or paths
-        paths = [*paths, *self._locations("spring.config.additional-location", classpath)]
+        self._read = read
+        self._classpath = os.path.dirname(paths[0])
+        self.unread: list[Setting] = []
+        paths = self._locations("spring.config.location") or paths
+        paths = [*paths, *self._locations("spring.config.additional-location")]
         documents = [document for path in paths for document in _documents(read(path), path)]
         self._files = _merged(documents, ())
+        # An imported file may activate profiles, and a profile may import further files.
+        self._files = _merged(self._with_imports(documents, (), []), ())
         profiles = self._profiles()
-        for stem in dict.fromkeys(path.rpartition(".")[0] for path in paths):
-            for path in [f"{stem}-{profile}{extension}" for profile in profiles for extension in EXTENSIONS]:
-                documents += _documents(read(path), path)
-        self._files = _merged(documents, profiles)
+        documents += self._profile_documents(paths, profiles)
+        self._files |= _merged(documents, profiles)
+        self._files = _merged(self._with_imports(documents, profiles, self.unread), profiles)
+        self.unread += filter(None, [self._config_server(), self._other_name()])
 
     def get(self, key: str) -> Setting | None:
         """Return a property with its placeholders replaced, or None."""
@@ -94,13 +107,80 @@ class Properties:
         found = self.get(key)
         return [name for name in map(str.strip, re.split("[,;]", found.value)) if name] if found else []
 
-    def _locations(self, key: str, classpath: str) -> list[str]:
-        """Return the files that a property lists. A location that ends with a slash is a folder."""
+    def _locations(self, key: str) -> list[str]:
+        """Return the files that a property lists, and add it to ``unread`` if a required file is missing."""
         paths = []
         for location in self._names(key):
-            path = resource_path(location.removeprefix("optional:"), classpath)
-            paths += [f"{path}application{extension}" for extension in EXTENSIONS] if path.endswith("/") else [path]
+            files = _files_at(resource_path(location.removeprefix(_OPTIONAL), self._classpath))
+            if not location.startswith(_OPTIONAL) and len(files) == 1 and self._read(files[0]) is None:
+                self.unread += filter(None, [self.get(key)])
+            paths += files
         return paths
+
+    def _profile_documents(self, paths: Iterable[str], profiles: Sequence[str]) -> list[Document]:
+        stems = dict.fromkeys(path.rpartition(".")[0] for path in paths)
+        variants = [f"{stem}-{name}{extension}" for stem in stems for name in profiles for extension in EXTENSIONS]
+        return [document for path in variants for document in _documents(self._read(path), path)]
+
+    def _with_imports(
+        self, documents: Sequence[Document], profiles: Sequence[str], unread: list[Setting]
+    ) -> list[Document]:
+        """Return each active document followed by those that it imports, and add failed imports to ``unread``."""
+        seen: set[str] = set()
+
+        def expand(document: Document) -> Iterator[Document]:
+            if _is_active(document, profiles):
+                yield document
+                if setting := document.get(_IMPORT):
+                    for imported in self._imported(setting, profiles, seen, unread):
+                        yield from expand(imported)
+
+        outside = self._overrides.get(_IMPORT) or self._variables.get(_IMPORT)
+        last = [{_IMPORT: outside}] if outside else []
+        return [each for document in (*documents, *last) for each in expand(document)]
+
+    def _imported(
+        self, setting: Setting, profiles: Sequence[str], seen: set[str], unread: list[Setting]
+    ) -> Iterator[Document]:
+        """Yield the documents of one ``spring.config.import``. The files in ``seen`` are not imported again."""
+        self._used.add(_IMPORT)
+        try:
+            locations = filter(None, map(str.strip, re.split("[,;]", self._resolve(setting))))
+        except ConfigError:  # A placeholder may get its value from a source that is not read.
+            unread.append(setting)
+            return
+        for location in locations:
+            resource = location.removeprefix(_OPTIONAL)
+            if resource.startswith("configserver:") and self._is_config_server_disabled():
+                continue
+            if _NOT_A_FILE.match(resource):
+                unread.append(setting)
+                continue
+            resource, _, hint = resource.removesuffix("]").partition("[")
+            path = resource_path(resource, self._classpath)
+            if path == resource and setting.line is not None:
+                path = os.path.join(os.path.dirname(setting.source), path)
+            files = [file for file in _files_at(path) if os.path.normpath(file) not in seen]
+            texts = {file: text for file in files if (text := self._read(file)) is not None}
+            if files == [path] and not texts and not location.startswith(_OPTIONAL):
+                unread.append(setting)
+            seen.update(map(os.path.normpath, texts))
+            for file, text in texts.items():
+                yield from _documents(text, file, hint)
+            yield from self._profile_documents(files, profiles)
+
+    def _is_config_server_disabled(self) -> bool:
+        enabled = self.get("spring.cloud.config.enabled")
+        return enabled is not None and enabled.value.lower() == "false"
+
+    def _config_server(self) -> Setting | None:
+        """Return the property with which an application without an import finds its config server."""
+        found = self._find("spring.cloud.config.uri")
+        return None if self._is_config_server_disabled() else found
+
+    def _other_name(self) -> Setting | None:
+        found = self.get("spring.config.name")
+        return found if found is not None and found.value != "application" else None
 
     def _profiles(self) -> list[str]:
         keys = ("spring.profiles.include", "spring.profiles.active", "spring-boot.run.profiles")
@@ -155,13 +235,13 @@ def _options(words: Iterable[tuple[str, str]], prefix: str) -> Iterator[Setting]
 
 def _merged(documents: Iterable[Document], profiles: Sequence[str]) -> Document:
     """Merge the documents that apply while these profiles are active."""
-    merged: Document = {}
-    for document in documents:
-        keys = map(canonical, ("spring.config.activate.on-profile", "spring.profiles"))
-        condition = next(filter(None, map(document.get, keys)), None)
-        if condition is None or (profiles and _matches(condition, profiles)):
-            merged |= document
-    return merged
+    return {key: found for each in documents if _is_active(each, profiles) for key, found in each.items()}
+
+
+def _is_active(document: Document, profiles: Sequence[str]) -> bool:
+    keys = map(canonical, ("spring.config.activate.on-profile", "spring.profiles"))
+    condition = next(filter(None, map(document.get, keys)), None)
+    return condition is None or (bool(profiles) and _matches(condition, profiles))
 
 
 def _matches(condition: Setting, profiles: Sequence[str]) -> bool:
@@ -175,10 +255,16 @@ def _matches(condition: Setting, profiles: Sequence[str]) -> bool:
     return any(all(holds(term.strip()) for term in part.split("&")) for part in re.split("[,|]", condition.value))
 
 
-def _documents(text: str | None, path: str) -> list[Document]:
+def _files_at(path: str) -> list[str]:
+    """Return the files of a location. One that ends with a slash is a folder."""
+    return [f"{path}application{extension}" for extension in EXTENSIONS] if path.endswith("/") else [path]
+
+
+def _documents(text: str | None, path: str, extension: str = "") -> list[Document]:
+    """Parse a file. ``extension`` gives the format of a file whose name does not."""
     if text is None:
         return []
-    if not path.endswith(".properties"):
+    if not (extension or path).endswith(".properties"):
         text = _TRAILING_TAB.sub(lambda blanks: blanks[0].replace("\t", " "), text)
         return _yaml_documents(_MAVEN_TOKEN.sub(lambda token: json.dumps(token[1]), text), path)
     documents, lines = [], 0

@@ -351,11 +351,10 @@ def test_an_ensemble_is_restored_offline_from_a_downloaded_snapshot(tmp_path: Pa
 @pytest.mark.parametrize(
     ("changes", "statuses"),
     [
-        ({"admin.enableServer": None}, [503, 503, 503, 503]),
         ({"admin.snapshot.enabled": "false", "admin.restore.enabled": "false"}, [503, 503, 503, 503]),
         ({"admin.rateLimiterIntervalInMS": "3600000"}, [200, 429, 500, 429]),
     ],
-    ids=["by default", "disabled", "rate-limited"],
+    ids=["disabled", "rate-limited"],
 )
 def test_snapshot_and_restore_are_refused(tmp_path: Path, changes: dict[str, str | None], statuses: list[int]) -> None:
     ensemble, server = configured([OURS], tmp_path, changes)

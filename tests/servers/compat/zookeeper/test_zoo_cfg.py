@@ -95,7 +95,7 @@ FILES = {
     "a comment after a number": PORT + "tickTime=2000 # ms\n",
     # Numbers
     "hexadecimal properties": PORT + "snapCount=0x10\nglobalOutstandingLimit=#ff\nsnapSizeLimitInKb=0X100\n"
-    "fsync.warningthresholdms=0x64\nadmin.serverPort=0x1f90\nadmin.idleTimeout=0x3E8\n",
+    "fsync.warningthresholdms=0x64\nadmin.enableServer=true\nadmin.serverPort=0x1f90\nadmin.idleTimeout=0x3E8\n",
     "octal properties": PORT + "snapCount=010\nglobalOutstandingLimit=+0777\n",
     "hexadecimal where Java reads decimals": PORT + "preAllocSize=0x10\ncommitLogCount=0x400\n",
     "hexadecimal tickTime": PORT + "tickTime=0x7d0\n",
@@ -114,8 +114,9 @@ FILES = {
     "tickTime 0": PORT + "tickTime=0\n",
     "port 65536": "clientPort=65536\n",
     "empty values, as templates leave them": PORT + "clientPortAddress=\nadmin.serverPort=\nsnapCount=\n"
+    "admin.enableServer=true\n"
     "admin.commandURL=\nmetricsProvider.httpPort=\nleaderServes=\nforceSync=\nautopurge.snapRetainCount=3\n",
-    "no idle limit": PORT + "admin.idleTimeout=0\n",
+    "no idle limit": PORT + "admin.enableServer=true\nadmin.idleTimeout=0\n",
     # Booleans and lists
     "booleans of properties": PORT
     + "enforceQuota=TRUE\ndigest.enabled=yes\nextendedTypesEnabled=1\nadmin.enableServer=no\n",
@@ -217,8 +218,7 @@ def read_with_apache(paths: dict[str, Path]) -> Results:
         pytest.skip(reason)
     jars = [str(APACHE_LIBRARY / f"{name}-{APACHE_VERSION}.jar") for name in ("zookeeper", "zookeeper-jute")]
     libraries = ":".join([jar for jar in classpath().split(":") if jar not in jars])
-    # Quorate's admin server is on by default, as Apache's was before 3.10.
-    options = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=off", "-Dzookeeper.admin.enableServer=true", *QUICK_JAVA]
+    options = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=off", *QUICK_JAVA]
     process = subprocess.run(
         ["java", *options, "-cp", libraries, str(PROBE), *jars],
         input="".join([f"{path}\n" for path in paths.values()]),

@@ -41,6 +41,7 @@ class Server(NamedTuple):
 ZOOKEEPER = """\
 dataDir={folder}
 clientPort={a}
+admin.enableServer=true
 admin.serverPort={b}
 initLimit=10
 syncLimit=5
@@ -54,6 +55,7 @@ STORE = """\
 id = 1
 data_dir = "data"
 [kv]
+allow_unauthenticated_peers = true
 [[kv.members]]
 id = 1
 peer = "0.0.0.0:{a}"
@@ -149,7 +151,10 @@ def test_server_warns_of_open_ports(name: str, closed: bool, tmp_path: Path) -> 
 
 
 MONITORED = {
-    "admin": ("zookeeper", "dataDir={folder}\nclientPort={a}\nadmin.serverAddress={host}\nadmin.serverPort={c}\n"),
+    "admin": (
+        "zookeeper",
+        "dataDir={folder}\nclientPort={a}\nadmin.enableServer=true\nadmin.serverAddress={host}\nadmin.serverPort={c}\n",
+    ),
     "zookeeper": (
         "zookeeper",
         "dataDir={folder}\nclientPort={a}\nadmin.enableServer=false\nmetricsProvider.httpHost={host}\n"

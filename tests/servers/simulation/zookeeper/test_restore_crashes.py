@@ -50,7 +50,7 @@ class StandaloneServer:
         env = self.env = self.machine.start(Random(1))
         for disk in self.disks:
             disk.open(lambda call: self.machine.enter(env, call))
-        config = MemberConfig("zoo.cfg", admin_privileged=True, admin_rate_limit=0)
+        config = MemberConfig("zoo.cfg", admin_rate_limit=0)
         superblock = HistorySuperblock(Superblock(env, self.disks[1], 0, ""), config.voter)
         store = Store(self.disks[0], self.disks[1], env, StoreSettings(preallocate=4096), superblock)
         member_list = MemberListFile(self.disks[1], "")

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.common.time_units import SECOND
 from quorate.errors import ConfigError
-from quorate.servers.eureka.config import EurekaConfig, build
+from quorate.servers.eureka.config import EurekaConfig, build, require_all_sources
 from quorate.servers.eureka.settings import EurekaSettings, Peer
 from quorate.servers.eureka.spring import Properties
 
@@ -133,3 +133,66 @@ def test_invalid_or_unsafe_setting_is_refused(text: str, message: str) -> None:
     with pytest.raises(ConfigError, match=message) as error:
         load(text)
     assert "secret" not in str(error.value)
+
+
+LOGIN = "spring.security.user.password"
+
+
+@pytest.mark.parametrize(
+    ("text", "files"),
+    [
+        (f"spring.config.import: a.yml\n{LOGIN}: overridden", {"a.yml": f"{LOGIN}: secret"}),
+        ("spring.config.import: [a.yml, classpath:b.yml]", {"a.yml": f"{LOGIN}: no", "b.yml": f"{LOGIN}: secret"}),
+        (f"spring.config.import: optional:file:.env[.properties]\n{LOGIN}: ${{KEY}}", {".env": "KEY=secret"}),
+        ("spring.config.import: optional:missing.yml,c/", {"c/application.properties": f"{LOGIN}=secret"}),
+        (
+            "spring.config.import: c/a.yml",
+            {"c/a.yml": "spring.config.import: b.yml", "c/b.yml": f"spring.config.import: ./a.yml\n{LOGIN}: secret"},
+        ),
+        ("spring.config.import: a.yml", {"a.yml": "spring.profiles.active: p", "a-p.yml": f"{LOGIN}: secret"}),
+        (
+            "spring.profiles.active: p\n---\nspring.profiles: other\nspring.config.import: 'vault:'",
+            {"application-p.yml": "name: a\nspring.config.import: ${name}.yml", "a.yml": f"{LOGIN}: secret"},
+        ),
+    ],
+    ids=["over its importer", "list", "extension", "folder", "relative and circular", "profile", "by a profile"],
+)
+def test_an_imported_password_applies(text: str, files: Mapping[str, str]) -> None:
+    config = load(text, others=files)
+    assert config.login == ("user", "secret")
+    assert not [warning for warning in config.warnings if "import" in warning]
+
+
+def test_a_variable_imports_a_file() -> None:
+    assert load("", [], {"SPRING_CONFIG_IMPORT": "a.yml"}, {"a.yml": f"{LOGIN}: secret"}).login == ("user", "secret")
+
+
+@pytest.mark.parametrize(
+    "argument",
+    [
+        "spring.config.import=optional:configserver:http://config:8888",
+        "spring.config.import=configserver:${UNSET}",
+        "spring.config.import=configtree:/run/secrets/",
+        "spring.config.import=optional:file:config/*/",
+        "spring.config.import=missing.yml",
+        "spring.config.location=missing.yml",
+        "spring.config.additional-location=missing.yml",
+        "spring.config.name=eureka",
+        "spring.cloud.config.uri=http://config:8888",
+    ],
+)
+def test_a_source_that_cannot_be_read_is_accepted_only_on_loopback(argument: str) -> None:
+    key, properties = (
+        argument.partition("=")[0],
+        Properties(["application.yml"], lambda path: None, [f"--{argument}"], {}),
+    )
+    (warning,) = build(properties, str).warnings
+    assert key in warning
+    require_all_sources(properties, "127.0.0.1")
+    with pytest.raises(ConfigError, match=f"{key}: .* may include a password"):
+        require_all_sources(properties, "")
+
+
+def test_a_disabled_config_server_is_not_a_source() -> None:
+    arguments = ["--spring.config.import=configserver:", "--spring.cloud.config.enabled=false"]
+    assert Properties(["application.yml"], lambda path: None, arguments, {}).unread == []

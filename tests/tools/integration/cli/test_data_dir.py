@@ -60,6 +60,7 @@ def test_zookeeper_configuration_is_valid(tmp_path: Path) -> None:
         assert config.my_id == number
         assert config.data_dir == str(path / "zookeeper" / str(number))
         assert config.client_address == ("127.0.0.1", ports["zookeeper"][number - 1]["client"])
+        assert (config.admin_enabled, config.admin_snapshot, config.admin_restore) == (True, False, False)
         assert config.admin_address == ("127.0.0.1", ports["zookeeper"][number - 1]["admin"])
         assert [(server.quorum.port, server.election.port) for server in config.ensemble.servers] == [
             (member["quorum"], member["election"]) for member in ports["zookeeper"]

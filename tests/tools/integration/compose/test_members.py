@@ -99,6 +99,21 @@ def test_only_brokers_of_one_ensemble_and_chroot_are_translated_together(load: L
 
 
 @pytest.mark.slow
+def test_zookeeper_runs_its_admin_server_only_if_the_port_is_published(load: Load) -> None:
+    found = load("""
+        hidden: {image: zookeeper, environment: [ZOO_ADMINSERVER_ENABLED=true]}
+        published: {image: zookeeper, ports: ['8081:8080']}
+        enabled: {image: zookeeper, ports: ['8082:8080'], environment: [ZOO_ADMINSERVER_ENABLED=true]}
+        disabled: {image: zookeeper, ports: ['8083:8080'], environment: [ZOO_ADMINSERVER_ENABLED=false]}
+    """)
+    assert {name: {line for line in lines(found[name], "zoo.cfg") if line.startswith("admin.")} for name in found} == {
+        "hidden": {"admin.enableServer=false"},
+        "published": {"admin.enableServer=true", "admin.snapshot.enabled=false", "admin.restore.enabled=false"},
+        "enabled": {"admin.enableServer=true"},
+        "disabled": {"admin.enableServer=false"},
+    }
+
+
 def test_redpanda(load: Load) -> None:
     found = load("""
         a:

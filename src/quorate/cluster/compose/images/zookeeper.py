@@ -12,6 +12,7 @@ from quorate.cluster.compose.shell import Call
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services.seats import Seat
 from quorate.cluster.services.table import jaas_module
+from quorate.cluster.services.zookeeper import ADMIN_SERVER
 from quorate.common.security import jaas
 from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings
 from quorate.servers.zookeeper.config import environment, parser, sasl
@@ -82,11 +83,14 @@ class ZooKeeper(Server):
             "secure": config.secure_address,
             "metrics": config.metrics_address,
         }
-        if config.admin_enabled and config.admin_address[1] in self.container.network.published.values():
-            addresses["admin"] = config.admin_address
-        else:
+        if config.admin_address.port not in self.container.network.published.values():
             # Disable the AdminServer, which would otherwise take port 8080 from the application.
             settings["admin.enableServer"] = "false"
+        elif config.admin_enabled:
+            addresses["admin"] = config.admin_address
+        elif "admin.enableServer" not in settings:  # The images run the AdminServer by default.
+            settings = ADMIN_SERVER | settings
+            addresses["admin"] = config.admin_address
         ports = {name: address[1] for name, address in addresses.items() if address}
         if config.myself and not config.standalone:
             ports |= {"quorum": config.myself.quorum.port, "election": config.myself.election.port}

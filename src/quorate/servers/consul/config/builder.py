@@ -110,6 +110,7 @@ def build(settings: Settings, argv: Sequence[str], interfaces: sockaddr.Interfac
         reconnect_timeout=_in_range(settings, "reconnect_timeout", 0, 0.0) or _DEFAULT.reconnect_timeout,
         retry_max=_in_range(settings, "retry_max", 0, 0),
         encrypt=_gossip_key(settings),
+        allow_unauthenticated_peers=get("allow_unauthenticated_peers", default=False),
         disable_keyring_file=get("disable_keyring_file", default=False),
         leave_on_terminate=get("leave_on_terminate", default=not server),
         skip_leave_on_interrupt=get("skip_leave_on_interrupt", default=server),

@@ -74,6 +74,7 @@ _CARRIED_OUT: Final = _keys({
         {_each("zookeeper", "ensemble credentials curator_path")} eureka.listen""",
     BOOL: f"""
         server bootstrap leave_on_terminate skip_leave_on_interrupt acl.enabled acl.enable_token_persistence
+        allow_unauthenticated_peers
         enable_script_checks enable_local_script_checks discard_check_output enable_agent_tls_for_checks
         verify_incoming verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname
         {_each(_TLS, "verify_incoming verify_outgoing")}

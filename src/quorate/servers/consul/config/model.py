@@ -220,6 +220,8 @@ class AgentConfig(NamedTuple):
     encrypt: bytes = b""
     """The gossip key (16, 24 or 32 bytes), or empty. In Consul, only agents that know it can join."""
     disable_keyring_file: bool = False
+    allow_unauthenticated_peers: bool = False
+    """Whether a server with ACLs may listen off loopback with neither ``encrypt`` nor ``verify_incoming``."""
     leave_on_terminate: bool = True
     """Whether SIGTERM makes the agent leave the cluster before it exits. The default is False on a server."""
     skip_leave_on_interrupt: bool = False

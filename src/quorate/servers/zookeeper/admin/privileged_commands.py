@@ -111,8 +111,6 @@ class PrivilegedCommands:
 
     def _authorize(self, request: Request) -> None:
         server = self._member.server
-        if not self._member.config.admin_privileged:
-            raise _CommandError(HTTPStatus.SERVICE_UNAVAILABLE, "this command needs admin.enableServer=true")
         if not server.serving:
             # Respond with 503 instead of Apache's 200, so that a backup script does not save the error as its snapshot.
             raise _CommandError(HTTPStatus.SERVICE_UNAVAILABLE, NOT_SERVING)

@@ -96,9 +96,7 @@ class MemberConfig(RequestSettings):
 
     container_check_interval: int = 60_000
 
-    admin_enabled: bool = True
-    admin_privileged: bool = False
-    """Whether admin.enableServer is set to true. As in 3.10, the privileged commands are never on by default."""
+    admin_enabled: bool = False
     admin_snapshot: bool = True
     admin_restore: bool = True
     admin_rate_limit: int | None = None

@@ -394,7 +394,7 @@ class _Parser:
             self.config.election_port_bind_retries = number
 
     def set_admin_enabled(self, value: str) -> None:
-        self.config.admin_enabled = self.config.admin_privileged = self.boolean(value)
+        self.config.admin_enabled = self.boolean(value)
 
     def set_admin_port(self, value: str) -> None:
         number = decode_int(value)

@@ -145,7 +145,7 @@ def test_defaults_match_apache() -> None:
     assert (config.purge_snapshots_kept, config.purge_interval) == (3, 0)
     assert config.four_letter_words == {"srvr"}
     assert (config.admin_enabled, config.admin_address, config.admin_command_url) == (
-        True,
+        False,
         Address("0.0.0.0", 8080),
         "/commands",
     )
@@ -661,7 +661,7 @@ def test_tls_between_members() -> None:
     config = read(MEMBERS.replace("sslQuorum", "portUnification"), "1")
     assert (config.ssl_quorum, config.quorum_port_unification) == (False, True)
     assert config.members_tls is not None
-    config = read(MEMBERS.removeprefix(THREE).replace("sslQuorum", "admin.forceHttps"))
+    config = read(MEMBERS.removeprefix(THREE).replace("sslQuorum", "admin.enableServer=true\nadmin.forceHttps"))
     assert (config.admin_https, config.members_tls) == (
         True,
         TlsSettings(*stores, server_names=True, client_names=True),
@@ -723,7 +723,8 @@ def test_every_field_is_used_by_the_server() -> None:
     """A supported key whose field is never read would be silently ignored."""
     root = Path(parser.__file__).parents[2]
     own = {root / "zookeeper" / name for name in ("config/member_config.py", "config/parser.py", "server/status.py")}
-    text = "\n".join(path.read_text(encoding="utf-8") for path in root.rglob("*.py") if path not in own)
+    sources = [*root.rglob("*.py"), *root.with_name("node").rglob("*.py")]
+    text = "\n".join(path.read_text(encoding="utf-8") for path in sources if path not in own)
     # standalone_enabled is read by MemberConfig.standalone, and unlisted by MemberConfig.myself.
     unread = {field.name for field in fields(MemberConfig)} - {"standalone_enabled", "unlisted"}
     assert sorted(name for name in unread if not re.search(rf"(config|_file|settings)\.{name}\b", text)) == []
