@@ -1,6 +1,7 @@
 """An environment with a manual clock."""
 
 import heapq
+import time
 from collections.abc import Callable
 from random import Random
 
@@ -67,3 +68,8 @@ class Clock:
             if timer.callback is not None:
                 timer.callback()
         self._now = end
+
+
+def time_option() -> str:
+    """Return the ``--time`` for all members of one ``quorate restore``."""
+    return f"--time={int(time.time()) + 1}"

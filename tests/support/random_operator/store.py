@@ -6,6 +6,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from tests.support import corruption
+from tests.support.clock import time_option
 from tests.support.random_operator.servers import ATTEMPT_S, Servers
 from tests.support.random_operator.system import System
 
@@ -21,7 +22,6 @@ class Store(Servers):
 
     def __init__(self, root: Path, system: System, size: int = 3) -> None:
         super().__init__(root, system, size)
-        self._restored = 0
 
     def file(self, node: int) -> Path:
         return self.root / f"{node}.toml"
@@ -78,11 +78,11 @@ class Store(Servers):
     def recover(self, survivor: int) -> None:
         backup = self.root / "survivor"
         corruption.copy(self.volume(survivor, "data"), backup)
+        when = time_option()
         with self.system.links_closed():
             for node in self.members:
                 if node != survivor:
                     self.execute("quorate", "rejoin", "kv", self.file(node))
                 source = self.volume(node, "data") if node == survivor else backup
-                self.execute("quorate", "restore", "kv", self.file(node), source, f"--restored={self._restored}")
-        self._restored += 1
+                self.execute("quorate", "restore", "kv", self.file(node), source, when)
         shutil.rmtree(backup)

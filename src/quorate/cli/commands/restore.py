@@ -1,21 +1,17 @@
 """``quorate restore``: creates the data directory of a member of a new cluster from a backup.
 
-Restore the same backup on every member before starting any of them. The numbers that clients compare (zxids, versions,
-revisions) continue far above those of the old cluster, and the old sessions and leases are ended (decision 22).
+Restore the same backup with the same ``--time`` on every member before starting any of them. The numbers that clients
+compare (zxids, versions, revisions) are not used again, and the old sessions and leases are ended (decision 22).
 
 A restored Kafka controller instead stays in its old cluster, and uses another node's metadata (decision 51).
 """
 
 import argparse
-from typing import Final
 
 from quorate.cli import output
 from quorate.node.maintenance import format_kafka
 from quorate.node.maintenance.restore import restore
 from quorate.node.maintenance.restore_kafka import restore_controller
-
-_RESTORES: Final = 50
-"""The maximum number of restores of one backup. Each restore raises the znode versions, which have only 31 bits."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -31,12 +27,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "backup", metavar="BACKUP", help=f"a folder from `quorate backup`, or a copy of a data folder{snapshot}"
         )
         sub.add_argument(
-            "--restored",
-            metavar="N",
+            "--time",
+            metavar="SECONDS",
             type=int,
-            choices=range(_RESTORES),
-            default=0,
-            help="number of earlier restores of this or a later backup; the same for every member (default: 0)",
+            help="the current Unix time; the same number for every member (required if there are several)",
         )
     kafka = services.add_parser("kafka-controller", help="restore a Kafka controller from other nodes")
     kafka.add_argument(
@@ -59,6 +53,6 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.service == "kafka-controller":
         summary = restore_controller(format_kafka.load(arguments.config), arguments.sources)
     else:
-        summary = restore(arguments.service, arguments.config, arguments.backup, arguments.restored)
+        summary = restore(arguments.service, arguments.config, arguments.backup, arguments.time)
     output.print_result(arguments, summary, {"summary": summary})
     return 0

@@ -149,7 +149,7 @@ class Recovery:
         log.warning("%s: recovering the cluster from this server's log, which ends at entry %d", PEERS, end)
         for command in commands:
             restorer.machine.apply(command)
-        renew(restorer.machine)
+        renew(restorer.machine, env.wall_ms())
         founder = Voter(env.secret(8).hex(), 1)
         terms = (Term(1, int.from_bytes(env.secret(8)), 0, 0, (founder.store_id,)),)
         self._disk.make_folder(f"{founder.id}/{STORE}")

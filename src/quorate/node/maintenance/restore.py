@@ -12,6 +12,7 @@ from typing import Final
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.time_units import SECOND
 from quorate.errors import StorageError, UsageError
+from quorate.node.maintenance import restore_time
 from quorate.node.maintenance.backup import opened, sync, write
 from quorate.node.maintenance.rejoin import set_kv_aside
 from quorate.node.maintenance.store_directory import locked
@@ -26,7 +27,8 @@ from quorate.servers.consensus import superblock
 from quorate.servers.consensus.paxos import journal, offline, snapshots
 from quorate.servers.consensus.paxos.members import PEER
 from quorate.servers.consensus.terms import Term, TermHistory, up_to
-from quorate.servers.kv.store.backup import renew
+from quorate.servers.consensus.zab.messages import epoch_of
+from quorate.servers.kv.store.backup import renew, revision_at
 from quorate.servers.kv.store.snapshot import Restorer, snapshot
 from quorate.servers.kv.store.state_machine import KvStateMachine
 from quorate.servers.zookeeper.config import environment as zoocfg
@@ -34,12 +36,12 @@ from quorate.servers.zookeeper.persistence import term_file
 from quorate.servers.zookeeper.persistence.backup import BackupReader
 from quorate.servers.zookeeper.persistence.snapshot import FUZZY, is_fuzzy, load_unnamed_snapshot
 from quorate.servers.zookeeper.persistence.txn_log import FOLDER
-from quorate.servers.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.tree.data_tree import DataTree, epoch_at
 
 _PROBE_TIMEOUT: Final = 2 * SECOND
 
 
-def restore(service: str, file: str, backup: str, restored: int) -> str:
+def restore(service: str, file: str, backup: str, time_s: int | None) -> str:
     """Restore ``backup`` into the data directory that ``file`` names, and return a one-line summary.
 
     Args:
@@ -47,16 +49,17 @@ def restore(service: str, file: str, backup: str, restored: int) -> str:
         file: The new member's configuration file.
         backup: The directory that holds the backup. For ZooKeeper it may also be a snapshot file. For the store it
             may also be the member's own data directory.
-        restored: How often this backup or a later one has been restored before.
+        time_s: The Unix time of the restore, which is the same for all members. A single member needs none.
 
     Raises:
-        UsageError: The backup is incomplete, the data directory is not empty, or a member is running.
+        UsageError: The backup is incomplete, the data directory is not empty, a member is running, or the time is
+            missing or outdated.
         QuorateError: The backup cannot be read or the data cannot be written.
     """
     if not os.path.isdir(backup) and not (service == "zookeeper" and os.path.isfile(backup)):
         raise UsageError(f"{backup} is not a folder, expected a backup")
     restrict_umask()
-    return (_zookeeper if service == "zookeeper" else _kv)(file, backup, restored + 1)
+    return (_zookeeper if service == "zookeeper" else _kv)(file, backup, time_s)
 
 
 def _require_empty(folder: str) -> None:
@@ -104,22 +107,21 @@ def _atomic_folder(data_dir: str, name: str) -> Iterator[str]:
         sync(data_dir)
 
 
-def _zookeeper(file: str, backup: str, times: int) -> str:
-    """Restore a ZooKeeper member.
-
-    The increase of the zxids and versions is applied ``times`` times, so that no two restores use the same numbers.
-    """
+def _zookeeper(file: str, backup: str, time_s: int | None) -> str:
+    """Restore a ZooKeeper member."""
     config = zoocfg.load(file)
     for folder in (config.data_dir, config.data_log_dir):
         _require_empty(os.path.join(folder, FOLDER))
     _require_stopped([address for server in config.ensemble.servers for address in server.election_addresses])
+    time_s = restore_time.choose(time_s, len(config.ensemble.servers), config.data_dir)
     if os.path.isdir(backup):
         tree, warning = _read_folder(backup), ""
     else:
         tree = _read_snapshot(backup)
         warning = f"; warning: {FUZZY}" if is_fuzzy(tree) else ""
-    for _ in range(times):
-        tree.renew()
+    epoch = epoch_at(time_s * 1000)
+    restore_time.require_after_backup(epoch > epoch_of(tree.last_zxid), backup)
+    tree.renew(epoch)
     with _atomic_folder(config.data_dir, FOLDER) as folder:
         write(folder, tree)
         if not config.standalone:
@@ -127,6 +129,7 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
                 terms.write(term_file.restored(tree, config.ensemble.voters))
                 syscalls.fsync(terms.fileno())
             sync(os.path.join(folder, FOLDER))
+    restore_time.record(config.data_dir, time_s)
     if not config.create_folders:
         os.makedirs(os.path.join(config.data_log_dir, FOLDER), exist_ok=True)
     summary = f"{config.data_dir}: {len(tree.nodes)} znodes; the ensemble continues after zxid {tree.last_zxid:#x}"
@@ -154,8 +157,8 @@ def _read_folder(backup: str) -> DataTree:
     return tree
 
 
-def _kv(file: str, backup: str, times: int) -> str:
-    """Restore a member of the key-value store. ``times`` is as in ``_zookeeper``."""
+def _kv(file: str, backup: str, time_s: int | None) -> str:
+    """Restore a member of the key-value store."""
     config = nodeconfig.load(file)
     in_place = os.path.realpath(backup) == os.path.realpath(config.data_dir)
     # Refuse a directory with data, unless its member is still joining and has never received a log.
@@ -169,6 +172,7 @@ def _kv(file: str, backup: str, times: int) -> str:
             f"{config.data_dir} has data, but a backup must be restored to an empty data folder. {remedy} first"
         )
     _require_stopped([split_host_port(member.addresses[PEER]) for member in config.members])
+    time_s = restore_time.choose(time_s, len(config.members), config.data_dir)
     with opened(backup) as disk:
         # If the backup is a copy of a member's directory, its journal has the entries that follow the snapshot.
         durable = superblock.read(disk, 0, f"{backup}/")
@@ -181,20 +185,21 @@ def _kv(file: str, backup: str, times: int) -> str:
     machine = restorer.machine
     for command in commands:
         machine.apply(command)
-    for _ in range(times):
-        renew(machine)
+    restore_time.require_after_backup(revision_at(time_s * 1000) > machine.store.revision, backup)
+    renew(machine, time_s * 1000)
     with locked(config):
         with _atomic_folder(config.data_dir, snapshots.FOLDER) as folder:
-            asyncio.run(_write(folder, config, _new_history(history, times, config), machine))
+            asyncio.run(_write(folder, config, _new_history(history, time_s, config), machine))
             if directory.has_data(config) or os.path.lexists(os.path.join(config.data_dir, directory.FILE)):
                 set_kv_aside(config)
         directory.create(config, joins=False, restored=True)
+        restore_time.record(config.data_dir, time_s)
     return f"{config.data_dir}: {len(machine.store.current)} keys; revisions continue after {machine.store.revision}"
 
 
-def _new_history(old: TermHistory, times: int, config: KvConfig) -> TermHistory:
+def _new_history(old: TermHistory, time_s: int, config: KvConfig) -> TermHistory:
     """Return the history of a restored store. Its origin is new, and the same on all members that restore ``old``."""
-    origin = int.from_bytes(blake2b(old.pack() + bytes([times]), digest_size=8).digest())
+    origin = int.from_bytes(blake2b(old.pack() + time_s.to_bytes(8), digest_size=8).digest())
     term = Term(1, origin, 0, 0, tuple(member.sid for member in config.members))
     return TermHistory(up_to((term,), old.end), old.end)
 

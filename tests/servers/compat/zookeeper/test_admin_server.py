@@ -16,6 +16,7 @@ import pytest
 import trustme
 from tests.servers.compat.zookeeper import differential_scripts as d
 from tests.servers.compat.zookeeper.script_runner import Step
+from tests.support.clock import time_option
 from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.key_stores import PASSWORD, Holder, java_name
 from tests.support.limits import TIMEOUT_S
@@ -340,9 +341,11 @@ def test_an_ensemble_is_restored_offline_from_a_downloaded_snapshot(tmp_path: Pa
         assert (refused.status, "quorate restore" in refused.fields["error"]) == (501, True)
     (tmp_path / "download").write_bytes(snapshot)
     ensemble, server = configured([OURS] * 2, tmp_path / "new", {})
+    when = time_option()
     for member in ensemble.members:
         subprocess.run(
-            [sys.executable, "-m", "quorate", "restore", "zookeeper", member.config, tmp_path / "download"], check=True
+            [sys.executable, "-m", "quorate", "restore", "zookeeper", member.config, tmp_path / "download", when],
+            check=True,
         )
     with ensemble:
         assert server.data("/a") == b"data"

@@ -15,6 +15,7 @@ import pytest
 from tests.servers.faults.corruption.matrix import REPLICAS
 from tests.servers.faults.corruption.test_kv import VALUE, Store
 from tests.servers.faults.operations.matrix import CURRENT, OLD, ROWS, OperatedService, rows
+from tests.support.clock import time_option
 from tests.support.kv_cluster import KvCluster, format_store
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
@@ -43,8 +44,9 @@ class OperatedStore(OperatedService, Store):
             self.restore_from(kept[0], *replicas, *kept)
 
     def restore_from(self, survivor: int, *replicas: int) -> None:
+        when = time_option()
         for replica in replicas:
-            arguments = ["restore", "kv", f"{self.root}/{replica}.toml", f"{self.folder(survivor)}/data"]
+            arguments = ["restore", "kv", f"{self.root}/{replica}.toml", f"{self.folder(survivor)}/data", when]
             subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT_S)
 
     def unmount(self, *replicas: int) -> None:
@@ -148,8 +150,9 @@ def test_copy_on_other_ports_refuses_until_it_was_moved(store: OperatedStore, tm
 def test_member_from_before_a_restore_is_left_out(store: OperatedStore) -> None:
     store.restore(*REPLICAS)
     store.empty(2, 3)
+    when = time_option()
     for replica in (2, 3):
-        arguments = ["restore", "kv", f"{store.root}/{replica}.toml", f"{store.copy_of(CURRENT, 3)}/data"]
+        arguments = ["restore", "kv", f"{store.root}/{replica}.toml", f"{store.copy_of(CURRENT, 3)}/data", when]
         subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT_S)
     try:
         assert store.refusing() == [1]
@@ -165,9 +168,10 @@ def test_history_that_was_given_up_can_be_restored(store: OperatedStore) -> None
     subprocess.run([*quorate, "rejoin", *store.rejoin_arguments(1)], check=True, timeout=TIMEOUT_S)
     backup = (store.folder(1) / "data/set-aside-1").rename(store.root / "given-up")
     store.empty(*REPLICAS)
+    when = time_option()
     for replica in REPLICAS:
         subprocess.run(
-            [*quorate, "restore", "kv", store.root / f"{replica}.toml", backup], check=True, timeout=TIMEOUT_S
+            [*quorate, "restore", "kv", store.root / f"{replica}.toml", backup, when], check=True, timeout=TIMEOUT_S
         )
     try:
         store.recover()

@@ -11,6 +11,7 @@ from tests.servers.faults.corruption.matrix import REPLICAS
 from tests.servers.faults.corruption.test_zookeeper import ZooKeeper
 from tests.servers.faults.operations.matrix import OLD, ROWS, OperatedService, rows
 from tests.support import corruption
+from tests.support.clock import time_option
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, wait_until
@@ -70,9 +71,10 @@ def test_third_member_stops_beside_an_empty_and_an_old_one(zookeeper: OperatedZo
 def test_old_member_does_not_join_a_restored_ensemble(zookeeper: OperatedZooKeeper, tmp_path: Path) -> None:
     corruption.copy(zookeeper.folder(3), tmp_path / "backup")
     zookeeper.empty(1, 2)
+    when = time_option()
     for replica in (1, 2):
         (zookeeper.folder(replica) / "myid").write_text(f"{replica}\n")
-        quorate("restore", "zookeeper", zookeeper.ensemble.member(replica).config, tmp_path / "backup")
+        quorate("restore", "zookeeper", zookeeper.ensemble.member(replica).config, tmp_path / "backup", when)
     zookeeper.start(1, 2)
     assert zookeeper.refusing() == [3]
     zookeeper.check(1, 2)

@@ -165,3 +165,21 @@ def test_many_critical_checks_fit_in_a_restore() -> None:
         for number in range(22):
             servers.put("catalog/register", {**NODE, "Node": f"n{number}", "Check": {"CheckID": "x" * 200_000}})
         servers.put("snapshot", save(servers), servers.leader)
+
+
+def test_a_later_restore_into_a_new_cluster_repeats_no_index() -> None:
+    def put_index(servers: VirtualServers) -> int:
+        servers.put("kv/a", "newer")
+        return servers.stores[servers.leader].service.machine.store.revision
+
+    with VirtualServers() as old:
+        old.put("kv/a", "saved")
+        file = save(old)
+    indexes = []
+    for seconds in (0, 5):
+        with VirtualServers() as new:
+            new.advance(seconds)
+            new.request(1, "PUT", "/v1/snapshot", file)
+            assert value(new, "a") == b"saved"
+            indexes.append([put_index(new) for _ in range(3)])
+    assert min(indexes[1]) > max(indexes[0])

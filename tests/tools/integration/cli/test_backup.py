@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
@@ -15,6 +16,7 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError
 from kazoo.security import make_digest_acl
+from tests.support.clock import time_option
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.kv_cluster import KvCluster
 from tests.support.limits import TIMEOUT_S
@@ -103,8 +105,9 @@ def test_zookeeper_backup_and_restore(tmp_path: Path) -> None:
         assert "a member runs at 127.0.0.1" in quorate(
             "restore", "zookeeper", tmp_path / "running.cfg", backup, status=2
         )
+    when = time_option()
     for member in new.members:
-        quorate("restore", "zookeeper", member.config, backup)
+        quorate("restore", "zookeeper", member.config, backup, when)
         assert "a backup must be restored to an empty data folder" in quorate(
             "restore", "zookeeper", member.config, backup, status=2
         )
@@ -168,10 +171,11 @@ def test_kv_backup_and_restore(tmp_path: Path) -> None:
         running.write_text((folders[0] / "1.toml").read_text().replace('data_dir = "kv/1/data"', 'data_dir = "none"'))
         assert "a member runs at" in quorate("restore", "kv", running, backup, status=2)
     new = KvCluster(folders[1], started=False)
+    when = time_option()
     for sid in range(1, 4):
         file = folders[1] / f"{sid}.toml"
         file.write_text(new.configuration(sid))
-        assert "keys; revisions continue after" in quorate("restore", "kv", file, backup)
+        assert "keys; revisions continue after" in quorate("restore", "kv", file, backup, when)
         assert "must be restored to an empty data folder" in quorate("restore", "kv", file, backup, status=2)
     with new:
         for sid in range(1, 4):
@@ -187,20 +191,58 @@ def test_kv_backup_and_restore(tmp_path: Path) -> None:
                 store.put("load/000000", b"stale", version=2)
 
 
-def test_second_restore_uses_higher_versions_and_zxids(tmp_path: Path) -> None:
-    """Versions and zxids must not collide with those of the first restore, or of a restore of a later backup."""
-    with Ensemble(["quorate"], tmp_path / "old") as old, connected(old) as client:
+@pytest.mark.parametrize("size", [1, 3])
+def test_second_zookeeper_restore_repeats_no_zxid_or_version(tmp_path: Path, size: int) -> None:
+    """Each restore has new directories, as after a loss of all machines, so nothing tells it of the earlier one."""
+    with Ensemble([OURS], tmp_path / "old") as old, connected(old) as client:
         client.create("/a")
         quorate("backup", "zookeeper", old.members[0].config, tmp_path / "backup")
     seen = []
-    for name, options in (("first", ()), ("second", ("--restored", 1))):
-        restored = Ensemble(["quorate"], tmp_path / name)
-        quorate("restore", "zookeeper", restored.members[0].config, tmp_path / "backup", *options)
+    for name in ("first", "second"):
+        restored, options = Ensemble([OURS] * size, tmp_path / name), [time_option()] * (size > 1)
+        for member in restored.members:
+            quorate("restore", "zookeeper", member.config, tmp_path / "backup", *options)
         with restored, connected(restored) as client:
-            stat = client.set("/a", b"")
-            seen.append((stat.version, stat.mzxid))
-    assert seen[1][0] - seen[0][0] == 1 << 24
-    assert seen[1][1] - seen[0][1] >= 1 << 48
+            seen.append([(client.set("/a", b""), client.create("/a/n-", sequence=True)) for _ in range(20)])
+    first, second = seen
+    assert second[0][0].mzxid > first[-1][0].mzxid
+    assert not {stat.version for stat, _ in first} & {stat.version for stat, _ in second}
+    assert not {name for _, name in first} & {name for _, name in second}
+
+
+def test_second_kv_restore_repeats_no_revision_version_or_lease(tmp_path: Path) -> None:
+    for name in ("old", "first", "second"):
+        (tmp_path / name).mkdir()
+    with KvCluster(tmp_path / "old", 1) as old, old.client() as store:
+        store.put("a", b"")
+        quorate("backup", "kv", old.folder, tmp_path / "backup")
+    highest = (0, 0, 0)
+    for name in ("first", "second"):
+        with KvCluster(tmp_path / name, 1, started=False) as new:
+            (new.folder / "1.toml").write_text(new.configuration(1))
+            quorate("restore", "kv", new.folder / "1.toml", tmp_path / "backup")
+            new.start(1)
+            with new.client() as store:
+                for _ in range(20):
+                    numbers = store.put("a", b""), store.list("a")[0].modified, store.lease(600).id
+                    assert all(number > before for number, before in zip(numbers, highest, strict=True))
+                    highest = numbers
+
+
+def test_restore_refuses_a_time_that_could_repeat_numbers(tmp_path: Path) -> None:
+    with Ensemble([OURS], tmp_path / "old") as old, connected(old):
+        quorate("backup", "zookeeper", old.members[0].config, tmp_path / "backup")
+    first, second, _ = Ensemble([OURS] * 3, tmp_path / "new").members
+    words, now = ("restore", "zookeeper", first.config, tmp_path / "backup"), int(time.time())
+    assert "Restore every member with --time" in quorate(*words, status=2)
+    for wrong in (now - 3600, now + 3600):
+        assert "not within the last 15 minutes" in quorate(*words, "--time", wrong, status=2)
+    assert not (first.folder / "version-2").exists()
+    quorate(*words, "--time", now)
+    (first.folder / "version-2").rename(tmp_path / "backup/unused")
+    assert "was already restored with the time" in quorate(*words, "--time", now, status=2)
+    (snapshot,) = (tmp_path / "backup/unused").glob("snapshot.*")
+    assert "numbers from a later time" in quorate(*words[:2], second.config, snapshot, "--time", now - 1, status=2)
 
 
 def test_incomplete_zookeeper_backup_is_rejected(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from tests.servers.faults.operations.matrix import CONFLICT
+from tests.support.clock import time_option
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
@@ -20,10 +21,11 @@ def with_different_backups(tmp_path: Path, kinds: tuple[str, str]) -> Ensemble:
         for member in reversed(ensemble.members):
             client.create(f"/before-{member.sid}")
             quorate("backup", "zookeeper", member.config, tmp_path / f"backup-{member.sid}")
+    when = time_option()
     for member, kind in zip(ensemble.members, kinds, strict=True):
         member.wipe()
         ensemble.replace(member, kind)
-        quorate("restore", "zookeeper", member.config, tmp_path / f"backup-{member.sid}")
+        quorate("restore", "zookeeper", member.config, tmp_path / f"backup-{member.sid}", when)
     return ensemble
 
 

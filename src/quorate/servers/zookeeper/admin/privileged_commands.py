@@ -39,6 +39,7 @@ from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, Id
 from quorate.servers.zookeeper.protocol.constants import ADMIN, CREATE, DELETE, READ, WRITE
 from quorate.servers.zookeeper.server.auth import authenticate, certificate_identities, ip_identity
 from quorate.servers.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.zookeeper.tree.data_tree import epoch_at
 from quorate.servers.zookeeper.tree.permissions import permitted
 
 log = getLogger(__name__)
@@ -260,11 +261,8 @@ class PrivilegedCommands:
             core.next_zxid - 1,
             tree.last_zxid,
         )
-        # Advance the zxid and the versions until the epoch is above the server's. One step may not be enough, because
-        # each earlier restore of this snapshot has already used the epoch and versions that one step produces.
-        tree.renew()
-        while epoch_of(tree.last_zxid) <= epoch_of(core.next_zxid):
-            tree.renew()
+        highest = max(epoch_of(tree.last_zxid), epoch_of(core.next_zxid))
+        tree.renew(max(epoch_at(member.env.wall_ms()), highest + 1))
         fields["last_zxid"] = tree.last_zxid
         parsed = SnapshotParser()
         parsed.tree = tree

@@ -19,6 +19,7 @@ from collections import deque
 from typing import Final
 
 from quorate.common.mypyc import mypyc_attr
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl
 from quorate.servers.zookeeper.protocol.constants import (
     CONFIG_NODE,
@@ -68,12 +69,19 @@ _DELETED: Final = int(Event.DELETED)
 _DATA_CHANGED: Final = int(Event.DATA_CHANGED)
 _CHILDREN_CHANGED: Final = int(Event.CHILDREN_CHANGED)
 
-_EPOCHS_SKIPPED: Final = 1 << 16
+_ORIGIN: Final = 1_577_836_800 * SECOND
+"""2020-01-01, as the time since 1970. Peers accept epochs up to the seconds since 2007 (decision 25)."""
 VERSIONS_SKIPPED: Final = 1 << 24
-"""The amount by which a restore advances versions.
+"""The least amount by which a restore advances versions.
 
 It is meant to exceed the number of writes that the old ensemble made to one node, or to its children, after the backup
-was taken. Versions have 31 bits, so a tree can be restored 60 times.
+was taken.
+"""
+_VERSIONS_PER_EPOCH: Final = 1 << 12
+_VERSIONS_SPREAD: Final = 1 << 26
+"""A restore adds up to this much more, depending on its epoch, so that two restores give different versions.
+
+Versions have only 31 bits, so they cannot grow with the time as epochs do. A tree can be restored at least 25 times.
 """
 
 DIGEST_LOG_INTERVAL: Final = 128
@@ -439,23 +447,25 @@ class DataTree:
                 self._delete(path, zxid)
         self.sessions.pop(session, None)
 
-    def renew(self) -> None:
+    def renew(self, epoch: int) -> None:
         """Prepare a restored tree for a new ensemble, so that no number that clients have seen is reused (decision 22).
 
-        All sessions end, and their ephemerals are deleted. Zxids continue in a much later epoch, and versions continue
+        All sessions end, and their ephemerals are deleted. Zxids continue in ``epoch``, and versions continue
         far above any that the old ensemble can have reached.
         """
         # Keep the zxid's counter, so that members with different backups do not assume that their trees are equal.
-        zxid = self.last_zxid + (_EPOCHS_SKIPPED << 32)
+        zxid = epoch << 32 | self.last_zxid & 0xFFFFFFFF
+        assert zxid > self.last_zxid
+        skipped = VERSIONS_SKIPPED + epoch * _VERSIONS_PER_EPOCH % _VERSIONS_SPREAD
         for session in {**self.sessions, **dict.fromkeys(self.ephemerals)}:
             self._close_session(CloseSession(None), session, zxid)
         for path, node in self.nodes.items():
             if path != "/zookeeper" and not path.startswith("/zookeeper/"):
-                node.version = _skipped(node.version)
+                node.version = _advanced(node.version, skipped)
                 # Keep cversion 0 for a container that never had a child, or it would be removed as empty.
                 if node.cversion or path not in self.containers:
-                    node.cversion = min(node.cversion + VERSIONS_SKIPPED, 0x7FFFFFFF)
-                node.aversion = _skipped(node.aversion)
+                    node.cversion = min(node.cversion + skipped, 0x7FFFFFFF)
+                node.aversion = _advanced(node.aversion, skipped)
                 self._changed(path, node)
         if CONFIG_NODE in self.nodes:
             # Clear the member list. The new ensemble has its own members, and a list from a reconfig would prevent them
@@ -575,7 +585,12 @@ def _failed_parts(parts: list[Record]) -> list[TxnResult]:
     return results
 
 
-def _skipped(version: int) -> int:
-    """Advance a version by VERSIONS_SKIPPED. It wraps at 32 bits, and skips -1."""
-    skipped = (version + VERSIONS_SKIPPED + (1 << 31)) % (1 << 32) - (1 << 31)
-    return skipped if skipped != -1 else 0
+def epoch_at(wall_ms: int) -> int:
+    """Return the epoch of a restore at this time. It grows faster than an ensemble holds elections."""
+    return (wall_ms * MILLISECOND - _ORIGIN) // SECOND
+
+
+def _advanced(version: int, skipped: int) -> int:
+    """Advance a version. It wraps at 32 bits, and skips -1."""
+    advanced = (version + skipped + (1 << 31)) % (1 << 32) - (1 << 31)
+    return advanced if advanced != -1 else 0

@@ -172,7 +172,7 @@ def test_a_list_that_a_client_has_written_does_not_prevent_a_start() -> None:
 def test_a_restored_backup_has_no_member_list() -> None:
     tree = DataTree()
     tree.nodes[CONFIG_NODE].data = text(FIVE, RECONFIG)
-    tree.renew()
+    tree.renew(1 << 16)
     assert tree.nodes[CONFIG_NODE].data == b""
 
 

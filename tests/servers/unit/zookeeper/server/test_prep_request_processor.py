@@ -511,7 +511,7 @@ def test_versions_wrap_when_tree_is_restored(before: int, after: int) -> None:
     node = leader.tree.nodes["/a"]
     node.version = node.aversion = before
     node.cversion = 2**31 - 2
-    leader.tree.renew()
+    leader.tree.renew(1 << 16)
     assert (node.version, node.aversion, node.cversion) == (after, after, 2**31 - 1)
 
 
@@ -520,7 +520,7 @@ def test_a_restored_container_is_removed_only_if_it_had_a_child() -> None:
     for path in ("/new", "/used"):
         leader.do(Op.CREATE_CONTAINER, create(path, flags=4))
     leader.do(Op.CREATE, create("/used/lock", flags=1))
-    leader.tree.renew()
+    leader.tree.renew(1 << 16)
     server = Server(Mock(now=int, wall_ms=int), 0, RequestSettings(), 2000, (4000, 40_000), 0, 1000, Mock(), Mock())
     server.adopt(leader.tree)
     core = Standalone(leader.tree.last_zxid, [], 10)

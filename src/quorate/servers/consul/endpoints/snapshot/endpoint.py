@@ -30,7 +30,7 @@ from quorate.servers.kv.protocol.commands import STAGED_ITEM, STAGED_LEASE, STAG
 from quorate.servers.kv.protocol.items import pack_item, unpack_item
 from quorate.servers.kv.protocol.results import Result
 from quorate.servers.kv.protocol.rows import pack_row, unpack_row
-from quorate.servers.kv.store.backup import SKIPPED
+from quorate.servers.kv.store.backup import restored_revision
 from quorate.servers.kv.store.tables import table_of
 from quorate.servers.registry.state.records import CRITICAL, Node, compact_json, find_check
 from quorate.servers.registry.state.replica import decode_check, decode_record
@@ -163,7 +163,8 @@ class SnapshotEndpoint:
     def _replace(self, reader: archive.Reader, session: int, run: Callable[[int, bytes], _Steps[None]]) -> _Steps[None]:
         # Skip ahead to a revision that neither cluster has used. The cluster that saved the snapshot may have issued
         # many fencing tokens since, and this cluster issues more during the restore.
-        revision = max(reader.revision + SKIPPED, self._service.machine.store.revision + _REVISIONS_MEANWHILE)
+        unused = restored_revision(reader.revision, self._store.env.wall_ms())
+        revision = max(unused, self._service.machine.store.revision + _REVISIONS_MEANWHILE)
         failed_checks: list[bytes] = []
         records = chain(self._adapted(reader.records(), failed_checks), self._kept())
         yield from run(commands.OPEN_SESSION, commands.open_session_body(_SESSION_TTL // MILLISECOND, session))
