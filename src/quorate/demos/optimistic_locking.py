@@ -27,7 +27,7 @@ def increment_blindly(kv: Client) -> None:
 
 def increment(kv: Client) -> None:
     item = read(kv)
-    kv.put("counter", b"%d" % (int(item.value) + 1), version=item.version)  # raises ConflictError if it has changed
+    kv.put("counter", b"%d" % (int(item.value) + 1), revision=item.modified)  # ConflictError if it has changed
 
 
 def show(demo: Demo, kv: Client, copies: dict[str, Item], store: str = "store") -> None:

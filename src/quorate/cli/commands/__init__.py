@@ -84,7 +84,7 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "kv get app/mode",
             "kv list app/",
             "kv watch app/",
-            "kv delete app/mode --version 1",
+            "kv delete app/mode --revision 1",
         ),
         "registry": (
             "register, look up and watch services",

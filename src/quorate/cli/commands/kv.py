@@ -44,7 +44,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     delete.add_argument("key", metavar="KEY")
     for sub in (change, delete):
         sub.add_argument(
-            "--version", type=int, dest="expected", help="only if the key has this version (0: does not exist)"
+            "--revision",
+            type=int,
+            help="only if the key is unchanged since it had this mod_revision in `get --json` (0: does not exist)",
+        )
+        sub.add_argument(
+            "--version",
+            type=int,
+            dest="expected",
+            help="only if the key has this version, which starts at 1 again after a deletion (0: does not exist)",
         )
     listing = actions.add_parser(
         "list", parents=[common], help="print the keys that begin with a prefix, and their values"
@@ -103,12 +111,12 @@ def _get(client: Client, arguments: argparse.Namespace) -> None:
 
 def _set(client: Client, arguments: argparse.Namespace) -> None:
     value = sys.stdin.buffer.read() if arguments.value == "-" else os.fsencode(arguments.value)
-    version = client.put(arguments.key, value, version=arguments.expected)
+    version = client.put(arguments.key, value, version=arguments.expected, revision=arguments.revision)
     output.print_result(arguments, version, {**_key_fields(arguments.key), "version": version})
 
 
 def _delete(client: Client, arguments: argparse.Namespace) -> None:
-    if not client.delete(arguments.key, version=arguments.expected):
+    if not client.delete(arguments.key, version=arguments.expected, revision=arguments.revision):
         raise QuorateError(f"there is no key {arguments.key}")
     output.print_result(arguments, None, {**_key_fields(arguments.key), "deleted": True})
 

@@ -5,7 +5,7 @@ Example::
     async with Client("127.0.0.1:7002") as kv:
         await kv.put("greeting", b"hello")
         item = await kv.get("greeting")
-        await kv.put("greeting", b"hello again", version=item.version)
+        await kv.put("greeting", b"hello again", revision=item.modified)
 
 A write takes effect exactly once, even if its response is lost and the client resends it, because the client's session
 gives it a unique id. A read is linearizable unless the caller allows ``staleness``. Every call has a time limit:
@@ -255,8 +255,9 @@ class Client:
         Args:
             key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
             value: The value, at most 1 MiB.
-            version: Write only if the key has this version. 0 means that the key must not exist.
-            revision: Write only if the key was last modified at this revision.
+            version: Write only if the key has this version. 0 means that the key must not exist. Versions start again
+                after a deletion, so use ``revision`` to detect a change since a read.
+            revision: Write only if the key was last modified at this revision, which is an item's ``modified``.
             lease: The lease, or its id, to attach the key to. 0 means none.
             timeout: The time limit in seconds, or None for the client's default.
 
@@ -296,7 +297,7 @@ class Client:
 
         Args:
             key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
-            version: Delete only if the key has this version.
+            version: Delete only if the key has this version. See ``put``.
             revision: Delete only if the key was last modified at this revision.
             timeout: The time limit in seconds, or None for the client's default.
 

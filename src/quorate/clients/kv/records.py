@@ -41,7 +41,7 @@ class Item:
         value: The value.
         version: 1 when the key is created, and incremented by each change.
         created: The revision at which the key was created.
-        modified: The revision of the last change.
+        modified: The revision of the last change. Pass it as ``revision`` to write only if the key is unchanged.
         lease: The id of the key's lease, or 0.
         flags: The 64-bit flags that Consul's API stores with the key.
     """
@@ -131,10 +131,11 @@ class PreparedIntent:
 def version_is(key: Key, version: int) -> Condition:
     """Return the condition that the key has this version. Version 0 means that the key does not exist.
 
+    Versions start again after a deletion, so use ``modified_at`` to detect a change since a read.
+
     Examples:
         >>> from quorate.clients.kv import put, version_is
-        >>> apples = store.get("stock/apples")
-        >>> result = store.commit([version_is("stock/apples", apples.version)], [put("stock/apples", b"9")])
+        >>> result = store.commit([version_is("stock/quinces", 0)], [put("stock/quinces", b"9")])
     """
     return Condition(commands.VERSION, key_bytes(key), version)
 

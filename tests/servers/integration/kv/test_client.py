@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -18,7 +19,7 @@ from tests.support.clusters import http_addresses, running_cluster, steady_leade
 from tests.support.kv_cluster import KEY, KvCluster, format_store
 from tests.support.kv_status import group_status
 from tests.support.limits import TIMEOUT_S
-from tests.support.processes import ServerProcess, in_a_child, wait_until
+from tests.support.processes import ROOT, ServerProcess, in_a_child, wait_until
 
 from quorate.clients.kv import (
     CompactedError,
@@ -57,6 +58,23 @@ def kv(cluster: KvService) -> Iterator[Client]:
         for item in client.list():
             client.delete(item.key)
         yield client
+
+
+def test_the_manuals_conditional_write_fails_after_the_key_was_created_again(kv: Client, cluster: KvCluster) -> None:
+    (call,) = re.findall(r"kv\.put.*(?=  # only if)", (ROOT / "docs/reference/kv.md").read_text())
+    kv.put("stock/apples", b"10")
+    (item,) = kv.list("stock/apples")
+    kv.delete("stock/apples")
+    assert kv.put("stock/apples", b"0") == item.version
+    with pytest.raises(ConflictError):
+        exec(call, {"kv": kv, "item": item})
+    for words in (("set", "stock/apples", "9"), ("delete", "stock/apples")):
+        assert quorate(cluster, "kv", *words, "--revision", str(item.modified))[0] == 1
+    (current,) = kv.list("stock/apples")
+    assert current.value == b"0"
+    exec(call, {"kv": kv, "item": current})
+    (written,) = kv.list("stock/apples")
+    assert quorate(cluster, "kv", "delete", "stock/apples", "--revision", str(written.modified))[0] == 0
 
 
 def test_versions_are_checked_and_returned(kv: Client) -> None:
