@@ -53,7 +53,7 @@ class Database(NamedTuple):
 def parse_database(address: DatabaseAddress) -> Database:
     """Parse an address without connecting. Raises UsageError, whose message has no password."""
     backend, options = parse_address(address)
-    options = {name: value for name, value in options.items() if name != "charset"}
+    options = {name: value for name, value in options.items() if name not in ("charset", "client_encoding")}
     match backend:
         case "postgresql" | "postgres" | "postgis" | "postgresql_psycopg2":
             return _postgresql(options)
@@ -92,7 +92,7 @@ def _mysql(options: dict[str, Any]) -> Database:
     if not (port := str(options.pop("port", None) or 3306)).isdecimal():
         raise UsageError("the database's address has an invalid port, expected a number")
     if isinstance(password := options.pop("password", ""), str):
-        password = password.encode()  # PyMySQL would use Latin-1.
+        password = password.encode(errors="surrogateescape")  # PyMySQL would use Latin-1.
     tls = {name: options.pop(name) for name in list(options) if name.startswith("ssl_")}
     connect = partial(
         pymysql.connect,

@@ -6,19 +6,19 @@ No error message has the password.
 import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
-from urllib.parse import parse_qs, quote, unquote, urlsplit
+from urllib.parse import parse_qs, quote, unquote, unquote_to_bytes, urlsplit
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
 
 _LIBPQ_NAMES: Final = {"database": "dbname", "ssl": "sslmode", "timeout": "connect_timeout"}
 """libpq's names for the options of asyncpg."""
-_LOGIN: Final = re.compile(r"([^:@/?#]*):(?!\d+[/?,])([^@]*)@([^@]*)")
-"""A URL after its scheme, if it has a password that cannot be a port. SQLAlchemy allows /, ? and # in it."""
+_SQLALCHEMY: Final = re.compile(r"(?:([^:/]*)(?::([^@]*))?@)?([^/?]*)(?:/([^?]*))?(?:\?(.*))?")
+"""The user, password, server, database and query of a URL. Unlike libpq, SQLAlchemy needs few characters escaped."""
 _APPLICATION_ONLY: Final = frozenset(
     {
         *("async_fallback", "binary_prefix", "cursor_factory", "isolation_level", "pool", "server_side_binding"),
-        *("client_encoding", "collation", "use_unicode"),
+        *("collation", "use_unicode"),
         *("command_timeout", "read_timeout", "write_timeout"),
         *("prepare_threshold", "prepared_statement_cache_size", "statement_cache_size"),
     }
@@ -35,7 +35,7 @@ class SqlAlchemyUrl(Protocol):
 
     def get_backend_name(self) -> str: ...
 
-    def translate_connect_args(self, names: list[str]) -> dict[str, Any]: ...
+    def translate_connect_args(self, *, username: str) -> dict[str, Any]: ...
 
 
 DatabaseAddress: TypeAlias = str | SqlAlchemyUrl | Mapping[str, Any]
@@ -75,7 +75,7 @@ def _backend_and_options(address: object) -> tuple[str, dict[str, Any]]:
     if isinstance(address, str):
         return _parse_url(address)
     if isinstance(address, SqlAlchemyUrl):
-        parts = address.translate_connect_args(["host", "database", "user", "password", "port"])
+        parts = address.translate_connect_args(username="user")
         return address.get_backend_name(), parts | _query_options(address.normalized_query)
     if isinstance(address, Mapping) and "ENGINE" in address:
         return _parse_django(address)
@@ -103,8 +103,8 @@ def _parse_url(url: str) -> tuple[str, dict[str, Any]]:
     if not (found := re.fullmatch(r"(\w+)(\+\w+)?://(.*)", url)):
         raise UsageError("the database's URL is invalid, expected postgresql://…, mysql://… or mariadb://…")
     backend, driver, rest = found.groups()
-    if (driver or backend not in ("postgresql", "postgres")) and (login := _LOGIN.fullmatch(rest)):
-        rest = f"{login[1]}:{quote(login[2], safe='%')}@{login[3]}"
+    if driver or backend not in ("postgresql", "postgres"):
+        rest = _escaped(rest)
     if re.match(r"[^@]*[@/?#].*@", rest):
         # The driver would mistake part of the password for the host or port, and show it in an error message.
         raise UsageError("the database's URL is ambiguous, expected %40, %2F, %3F and %23 for @, /, ? and # in a value")
@@ -119,8 +119,19 @@ def _parse_url(url: str) -> tuple[str, dict[str, Any]]:
     except ValueError:
         raise UsageError(f"the database's URL is invalid, expected {backend}://user:password@host/database") from None
     values = {"host": parts.hostname, "user": parts.username, "password": parts.password, "database": parts.path[1:]}
-    named = {name: unquote(value) for name, value in values.items() if value}
+    named = {name: unquote(value, errors="surrogateescape") for name, value in values.items() if value}
     return backend, named | ({"port": port} if port else {}) | options
+
+
+def _escaped(rest: str) -> str:
+    """Escape the values in a URL after its scheme, as SQLAlchemy delimits them. An @ elsewhere stays ambiguous."""
+    parts = _SQLALCHEMY.fullmatch(rest)
+    assert parts is not None
+    user, password, server, database, query = parts.groups("")
+    user, password = (quote(unquote_to_bytes(value), safe="") for value in (user, password))
+    path = "@".join(quote(unquote_to_bytes(value)) for value in database.split("@"))
+    query = re.sub(r"=[^&]*", lambda value: value[0].replace("@", "%40"), query)
+    return f"{user}:{password}@{server}/{path}?{query}"
 
 
 def _query_options(query: Mapping[str, Sequence[str]]) -> dict[str, Any]:

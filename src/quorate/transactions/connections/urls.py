@@ -24,7 +24,8 @@ def _options(name: str, address: Any, *backends: str) -> Iterator[dict[str, Any]
         backend, options = parse_address(address)
         if backend not in backends:
             raise UsageError(f"the URL is for {backend}, expected {' or '.join(backends)}")
-        yield options
+        # As in SQLAlchemy, an empty value means that the option is not set.
+        yield {option: value for option, value in options.items() if value != ""}
     except UsageError as error:
         raise UsageError(f"{name}: {error}") from None
 
@@ -44,6 +45,9 @@ def libpq_conninfo(name: str, address: Any) -> str:
 
 def mysql_parameters(name: str, address: Any) -> dict[str, Any]:
     """Return PyMySQL's arguments for a URL. Raises UsageError."""
+    if isinstance(address, str):
+        # With a driver's name, the query is read as SQLAlchemy writes it, with a plus sign for a space.
+        address = re.sub(r"^(\w+)://", r"\1+pymysql://", address)
     with _options(name, address, "mysql", "mariadb") as options:
         known = (*_MYSQL_OPTIONS, *_MYSQL_FLAGS)
         refuse_unknown(options, (*known, *_MYSQL_IGNORED), "PyMySQL's argument for it instead")

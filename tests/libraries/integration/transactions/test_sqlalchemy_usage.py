@@ -229,6 +229,7 @@ def test_mysql_session_that_is_in_use_is_refused(bank: Bank, coordinator: Coordi
 # ---- URLs
 
 
+@pytest.mark.filterwarnings("error")
 def test_urls_are_converted() -> None:
     url = "postgresql+asyncpg://app:p%40s/s@db1:5433/shop?ssl=verify-full&prepared_statement_cache_size=0"
     expected = {"user": "app", "password": "p@s/s", "host": "db1", "port": "5433", "dbname": "shop"}
@@ -241,6 +242,32 @@ def test_urls_are_converted() -> None:
         "database": "shop", "host": "db2", "port": 3307, "user": "other", "password": "p@s", "ssl_ca": "ca.pem",
         "ssl_verify_cert": True,
     }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "app@server:secret@db/shop",
+        "app@project.iam@db/shop",
+        "app:12/34?5#@db/shop",
+        "app:100%@db/my shop",
+        "app:secret@db/shop?{text}=set+@a=1",
+        "app:secret@db/shop?{text}=a&{switch}=",
+    ],
+)
+def test_text_of_a_url_is_read_as_sqlalchemy_reads_it(rest: str) -> None:
+    url = "postgresql+psycopg://" + rest.format(text="application_name", switch="sslmode")
+    assert conninfo_to_dict(Postgres("orders", url).conninfo) == conninfo_to_dict(
+        Postgres("orders", make_url(url)).conninfo
+    )
+    for scheme in "mysql", "mysql+pymysql":
+        url = f"{scheme}://" + rest.format(text="init_command", switch="ssl_disabled")
+        assert MySQL("stock", url).parameters == MySQL("stock", make_url(url)).parameters
+
+
+def test_participant_keeps_the_client_encoding() -> None:
+    conninfo = Postgres("orders", "postgresql+psycopg://db/shop?client_encoding=utf8").conninfo
+    assert conninfo_to_dict(conninfo)["client_encoding"] == "utf8"
 
 
 @pytest.mark.parametrize(

@@ -75,7 +75,9 @@ def test_alembic_creates_the_tables_and_then_leaves_them_alone(
         ("postgresql://user:{}/a@127.0.0.1:1/shop", 2),
         ("host=127.0.0.1 password=a {}", 2),
         ("mysql://user:{}@host:port/shop", 2),
-        ("mysql://user:1?{}=a@host/shop", 2),
+        ("mysql://user:1?{}=a@127.0.0.1:1/shop", 1),
+        ("mysql://user:a@127.0.0.1:1/{}@127.0.0.1:1/shop", 2),
+        ("mysql://user:a@127.0.0.1:1?{}@127.0.0.1:1/shop", 2),
         ("mysql://user:{}@host/shop?sslmode=require", 2),
         ("mysql://user:{}@127.0.0.1:1/shop?ssl_cert=own.pem&ssl_key=own.key", 2),
         ("mysql://user:{}@127.0.0.1:1/shop?ssl_ca=ca.pem&ssl_key=own.key", 2),
@@ -165,6 +167,10 @@ def test_relay_refuses_an_address_that_it_cannot_carry_out(address: Any, message
     with pytest.raises(UsageError, match=message) as raised:
         Relay(address, "127.0.0.1:1")
     assert SECRET not in str(raised.value)
+
+
+def test_mysql_password_need_not_be_utf_8() -> None:
+    assert parse_database("mysql://relay:p%E9@db/shop").driver_call.keywords["password"] == b"p\xe9"
 
 
 def test_mysql_password_with_any_characters(mysql: Database) -> None:
