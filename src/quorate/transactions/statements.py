@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import cache
+from types import FrameType
 from typing import Any
 
 from quorate.errors import UsageError
@@ -21,6 +22,7 @@ from quorate.transactions.lifecycle import TransactionState
 
 owners: "weakref.WeakKeyDictionary[Any, TransactionState]" = weakref.WeakKeyDictionary()
 """The transaction of each enlisted connection of a framework."""
+_WRAPPERS = ("contextlib", "quorate")
 
 
 def outside() -> AbstractContextManager[object]:
@@ -69,19 +71,20 @@ def refuse_inside_dependency(txn: TransactionState) -> None:
     """
     if "fastapi" not in sys.modules or current.is_outside():
         return
-    has_generator, frame = False, inspect.currentframe()
-    while frame is not None:
-        module = frame.f_globals.get("__name__", "")
-        if frame.f_code.co_flags & inspect.CO_GENERATOR:
-            has_generator = True
-        elif has_generator and module.startswith("anyio."):
+    frame = inspect.currentframe()
+    while frame is not None and (frame.f_code.co_flags & inspect.CO_GENERATOR or _package(frame) in _WRAPPERS):
+        is_entering = (_package(frame), frame.f_code.co_name) == ("contextlib", "__enter__")
+        frame = frame.f_back
+        if is_entering and frame is not None and _package(frame) == "anyio":
             raise UsageError(
                 f"transaction {txn.gtid} is in a `def` dependency, which FastAPI hides from the path operation, so "
-                "other blocks and statements would not share its outcome; use transactions.fastapi.transactional"
+                "other blocks and statements would not share its outcome; use transactions.fastapi.transactional, "
+                "or move a block that ends before the `yield` into a function of its own"
             )
-        elif module != "contextlib" and not module.startswith("quorate."):
-            return
-        frame = frame.f_back
+
+
+def _package(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__", "")).partition(".")[0]
 
 
 def is_in_test_case(wrapper: Any) -> bool:

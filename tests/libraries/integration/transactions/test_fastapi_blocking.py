@@ -351,6 +351,13 @@ def test_block_that_a_def_dependency_would_hide_is_refused(bank: Bank, coordinat
         pay()
         yield
 
+    def pay_last() -> Iterator[None]:
+        yield
+        with coordinator.transaction() as tx:
+            transfer(tx)
+
+    app.post("/cleanup", dependencies=[Depends(pay_last)])(pay)
+    app.post("/decorated")(contextmanager(own_transaction)()(pay))
     app.post("/hidden", dependencies=[Depends(own_transaction, scope="function")])(pay)
     app.post("/closed", dependencies=[Depends(pay_first)])(pay)
 
@@ -358,7 +365,8 @@ def test_block_that_a_def_dependency_would_hide_is_refused(bank: Bank, coordinat
         async with in_process(app) as client:
             with pytest.raises(UsageError, match="FastAPI hides"):
                 await client.post("/hidden")
-            assert (await client.post("/closed")).status_code == 200
+            for path in "/closed", "/cleanup", "/decorated":
+                assert (await client.post(path)).status_code == 200
 
     asyncio.run(request())
-    bank.check(moved=14)
+    bank.check(moved=35)
