@@ -17,6 +17,7 @@ Django's ``TestCase`` keeps each test in a transaction that never commits. There
 ``participant`` creates the participant for a database in the settings.
 """
 
+import re
 import sys
 import weakref
 from abc import ABC, abstractmethod
@@ -120,6 +121,10 @@ class _Alias:
         """True if the participant points at one of Django's test databases."""
         return _is_test_database(self._alias, self._applied)
 
+    @property
+    def is_temporary(self) -> bool:
+        return self.is_in_test and _uses_test_databases()
+
     def _describe(self, direct: str) -> tuple[Any, dict[str, Any]]:
         """Return the participant's class, and its arguments after the name."""
         wrapper = connections[self._alias]
@@ -151,7 +156,9 @@ def _uses_test_databases() -> bool:
 
 
 def _is_test_database(alias: str, name: str) -> bool:
-    return name.startswith("test_") or name == connections.settings[alias]["TEST"]["NAME"]
+    """The copies that ``test --parallel`` makes have the worker's number as a suffix."""
+    chosen = connections.settings[alias]["TEST"]["NAME"]
+    return name.startswith("test_") or chosen in (name, re.sub(r"_\d+$", "", name))
 
 
 def _in_database(address: str, name: str) -> str:

@@ -87,6 +87,10 @@ class FrameworkSettings(Protocol):
     def apply(self, coordinator: Any) -> object:
         """Point the participant at the current database for a coordinator that is opening. Return the location."""
 
+    @property
+    def is_temporary(self) -> bool:
+        """True while a test runner has replaced the database."""
+
 
 class DatabaseParticipant(MarkedParticipant, Generic[AnyBranch]):
     """A SQL database as a participant.
@@ -122,6 +126,10 @@ class DatabaseParticipant(MarkedParticipant, Generic[AnyBranch]):
         """Warnings about the server. The coordinator takes them from this list and logs them."""
         self._begun: dict[str, AnyBranch] = {}
         self._protection: Protection | None = None
+
+    @property
+    def is_temporary(self) -> bool:
+        return self.settings is not None and self.settings.is_temporary
 
     def connect(self) -> Session:
         """Open a session for a blocking transaction. Raises ConnectionBrokenError."""

@@ -324,6 +324,11 @@ class ReplicatedParticipant(Participant):
 class MarkedParticipant(ReplicatedParticipant):
     """A participant that stores *marks*, by which recovery notices a restore from a backup of any age."""
 
+    @property
+    def is_temporary(self) -> bool:
+        """True for a test's database. It gets no marks, because the log may also serve the real one of that name."""
+        return False
+
     @abstractmethod
     def marks(self, series: str) -> Any:
         """Return the marks of a series, as a sequence of positive integers."""

@@ -425,7 +425,8 @@ def _advance_marks(space: str, context: _Context) -> Flow[None]:
     marked = [
         one
         for name, one in context.participants.items()
-        if isinstance(one, MarkedParticipant) and one is not log.last_resource and name not in report.unreachable
+        if isinstance(one, MarkedParticipant) and not one.is_temporary
+        if one is not log.last_resource and name not in report.unreachable
     ]
     results = yield from gather([marks.advance(one, log, space, context.by) for one in marked], QUERY_TIMEOUT / SECOND)
     for participant, result in zip(marked, results, strict=True):

@@ -215,6 +215,13 @@ class CommitTest(TransactionTestCase):
     test_sale = test_after_a_flush = SaleTest.test_sale
     test_rollbacks = SaleTest.test_rollbacks
 
+    def test_log_that_outlives_the_tests_gets_no_marks(self):
+        with Coordinator(participant("default"), [participant("stock")], sweep_every=None, space="marks") as other:
+            assert other.sweep().unreachable == {{}}
+        with connections["stock"].cursor() as cursor:
+            cursor.execute("select 1 from quorate.quorate_txn where until < 0")
+            assert cursor.fetchall() == []
+
 
 @pytest.mark.django_db(databases=["default", "stock"])
 def test_with_the_mark():
@@ -222,11 +229,12 @@ def test_with_the_mark():
 """
 
 
-@pytest.mark.parametrize("runner", ["django", "pytest"])
+@pytest.mark.parametrize("runner", ["django", "parallel", "pytest"])
 def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path, runner: str) -> None:
     """The role is no superuser, and owns the test databases. Of the real ones, only ``postgres`` exists."""
     server = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": bank.postgres.port, "USER": "dev"}
     databases = {alias: {**server, "NAME": alias} for alias in ("default", "stock", "postgres")}
+    databases["stock"]["TEST"] = {"NAME": "scratch"}
     page = "guides/transactions/frameworks.md"
     (tmp_path / "shop").mkdir()
     for name, text in {
@@ -238,12 +246,13 @@ def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path, 
     }.items():
         (tmp_path / name).write_text(text.replace('space="shop"', f'space="shop", timeout={TRANSACTION_TIMEOUT}'))
     arguments, summary = {
-        "django": (["test", "--settings=settings", "--no-input"], "Ran 6 tests"),
-        "pytest": (["-p", "pytest_django.plugin", "--ds=settings", "shop/tests.py"], "7 passed"),
+        "django": (["django", "test", "--settings=settings", "--no-input"], "Ran 7 tests"),
+        "parallel": (["django", "test", "--settings=settings", "--no-input", "--parallel=2"], "Ran 7 tests"),
+        "pytest": (["pytest", "-p", "pytest_django.plugin", "--ds=settings", "shop/tests.py"], "8 passed"),
     }[runner]
     bank.pg_run("create role dev login createdb")
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", runner, *arguments]
+    command = [sys.executable, "-m", *arguments]
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
     output = done.stdout + done.stderr
     assert (done.returncode, summary in output) == (0, True), output
