@@ -27,7 +27,7 @@ def run(relay: Relay, backlog: Backlog, max_age: float, http: tuple[str, int] | 
     def start(env: AsyncioEnvironment) -> loop.Stopper:
         if http is not None:
             host, port = http
-            route = OriginCheck([host]).protect_monitoring(host, _Monitoring(env, relay, backlog, max_age).route)
+            route = OriginCheck([host], only_browsers=True).protect(_Monitoring(env, relay, backlog, max_age).route)
             env.listen(host, port, HttpServer(env, route).accept)
             open_ports.warn([open_ports.OpenPort(host, port, "read metrics and health", "--http on 127.0.0.1")])
         relay.start()

@@ -218,7 +218,7 @@ class KafkaProcess:
         from quorate.runtime.process.usage import usage
         from quorate.servers.kafka.metrics.endpoint import MetricsEndpoint
 
-        router = OriginCheck([host]).protect_monitoring(host, MetricsEndpoint(self.node, usage, time.thread_time))
+        router = OriginCheck([host], only_browsers=True).protect(MetricsEndpoint(self.node, usage, time.thread_time))
         server = HttpServer(self._env, router, max_connections=_METRICS_CONNECTIONS_MAX)
         self._metrics = self._env.listen(host, port, server.accept)
 

@@ -148,7 +148,7 @@ class SentinelProcess:
 
         def listen(host: str) -> Listener:
             return self._env.listen(
-                host, port, HttpServer(self._env, OriginCheck([host]).protect_monitoring(host, metrics)).accept
+                host, port, HttpServer(self._env, OriginCheck([host], only_browsers=True).protect(metrics)).accept
             )
 
         self._listeners += _bound(self._config.bind, listen)

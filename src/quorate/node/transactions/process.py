@@ -56,7 +56,7 @@ class RecoveryDaemon:
         if http is not None:
             host, port = http
             self._listener = env.listen(
-                host, port, HttpServer(env, OriginCheck([host]).protect_monitoring(host, self._route)).accept
+                host, port, HttpServer(env, OriginCheck([host], only_browsers=True).protect(self._route)).accept
             )
             open_ports.warn([open_ports.OpenPort(host, port, "read metrics and health", "--http on 127.0.0.1")])
         names = ", ".join(self._coordinator.engine.participants)

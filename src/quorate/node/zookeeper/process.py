@@ -135,10 +135,10 @@ class MemberProcess:
             self.member.start()
             self._purger.start()
             named = [address.host for address in (config.admin_address, config.metrics_address) if address is not None]
-            origin_check = OriginCheck(named, current_names=self._member_hosts)
+            origin_check = OriginCheck(named, current_names=self._member_hosts, only_browsers=True)
             if config.admin_enabled:
                 host, port = config.admin_address.bind_host, config.admin_address.port
-                router = origin_check.protect_monitoring(host, self._commands, commands.changes)
+                router = origin_check.protect(self._commands, commands.changes)
                 listeners = self._http_port(self._admin, router, self._commands.check_oversize)
                 if config.standalone:
                     listeners.start([Address(host, port)])
@@ -148,7 +148,7 @@ class MemberProcess:
                     listeners.move([Address(host, port)], env.resolve)
             if config.metrics_address is not None:
                 host, port = config.metrics_address.bind_host, config.metrics_address.port
-                router = origin_check.protect_monitoring(host, MetricsEndpoint(report))
+                router = origin_check.protect(MetricsEndpoint(report))
                 self._http_port(env, router).start([Address(host, port)])
         except BaseException:
             self.stop(lambda: None)

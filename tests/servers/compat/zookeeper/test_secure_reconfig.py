@@ -29,7 +29,7 @@ def add(member: Member, line: str) -> None:
 
 def admin_status(port: int, name: str) -> int:
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)) as connection:
-        connection.request("GET", "/commands/ruok", headers={"Host": f"{name}:{port}"})
+        connection.request("GET", "/commands/ruok", headers={"Host": f"{name}:{port}", "User-Agent": "Mozilla/5.0"})
         return connection.getresponse().status
 
 

@@ -239,7 +239,8 @@ def test_invalid_admin_requests_found_by_fuzzing(cluster: Cluster, method: str, 
 
 @pytest.mark.usefixtures("targets")
 def test_txn_serve_rejects_an_unknown_host(extra_nodes: ExtraNodes) -> None:
-    response = extra_nodes.exchange("txn", "metrics", b"GET /metrics HTTP/1.1\r\nHost: other.example\r\n\r\n")
+    request = b"GET /metrics HTTP/1.1\r\nHost: other.example\r\nUser-Agent: Mozilla/5.0\r\n\r\n"
+    response = extra_nodes.exchange("txn", "metrics", request)
     assert response.startswith(b"HTTP/1.1 403")
 
 

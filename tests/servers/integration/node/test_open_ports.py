@@ -168,7 +168,7 @@ MONITORED = {
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"])
 @pytest.mark.parametrize("name", MONITORED)
-def test_monitoring_port_is_reported_open_or_rejects_unknown_hosts(name: str, host: str, tmp_path: Path) -> None:
+def test_monitoring_port_is_reported_open_and_checks_browsers(name: str, host: str, tmp_path: Path) -> None:
     command, text = MONITORED[name]
     ports = dict(zip("abc", free_ports(3), strict=True))
     file = tmp_path / "configuration"
@@ -176,13 +176,12 @@ def test_monitoring_port_is_reported_open_or_rejects_unknown_hosts(name: str, ho
     if name == "kafka":
         format_file(file)
 
-    def status(named: str, codings: str = "gzip") -> int:
-        """Send a request as Prometheus does. A browser accepts more encodings."""
+    def status(named: str, agent: str) -> int:
         with closing(HTTPConnection("127.0.0.1", ports["c"], timeout=TIMEOUT_S)) as connection:
             connection.request(
                 "GET",
                 "/commands/ruok" if name == "admin" else "/metrics",
-                headers={"Host": named, "Accept-Encoding": codings},
+                headers={"Host": named, "User-Agent": agent, "Accept-Encoding": "gzip, deflate"},
             )
             return connection.getresponse().status
 
@@ -190,9 +189,9 @@ def test_monitoring_port_is_reported_open_or_rejects_unknown_hosts(name: str, ho
     server.start()
     try:
         wait_until(lambda: listens(ports["c"]), TIMEOUT_S, "the server listens")
-        assert status("localhost") == 200
-        assert status("monitoring.example", "gzip, deflate") == 403
-        found = status("monitoring.example"), f"at port {ports['c']} (closed by" in server.output()
-        assert found == ((403, False) if host == "127.0.0.1" else (200, True))
+        assert status("localhost", "Mozilla/5.0") == 200
+        assert status("monitoring.example", "Mozilla/5.0") == 403
+        assert status("monitoring.example", "python-requests/2.32") == 200
+        assert (f"at port {ports['c']} (closed by" in server.output()) == (host != "127.0.0.1")
     finally:
         server.kill()

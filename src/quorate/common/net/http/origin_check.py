@@ -6,11 +6,8 @@
 - *Cross-site requests*: a page submits a form or sends a script's request to this server. Browsers identify the source
   (Origin, Sec-Fetch-Site), and mutations from other sites are rejected. Other clients send neither header.
 
-Monitoring systems use host names that the originals' configuration files do not list, and only browsers can be misled
-by a name. So a monitoring port that is not on loopback accepts reads under any host name, if the client is clearly not
-a browser. This exception ends when the operator lists the allowed names.
-
-Eureka's and Consul's clients may use any name, as with the originals. On those ports, only browsers need a known name.
+Only browsers can be misled by a name. So on the ports that the originals have too, and on monitoring ports, other
+clients may use any name.
 
 Sources: RFC 6454, the Fetch standard (forbidden request headers), and the W3C's Fetch Metadata specification.
 """
@@ -21,7 +18,6 @@ from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 from typing import Final
 
-from quorate.common.address import is_loopback
 from quorate.common.net.http.message import Pending, Request, Response, Router, error_response
 
 log = logging.getLogger(__name__)
@@ -63,8 +59,8 @@ class OriginCheck:
                 web site cannot have one.
             only_browsers: Accepts every name from a client that sends none of a browser's headers.
         """
-        self._listed = os.environ.get(HOSTS, "").replace(",", " ").split()
-        self._names = {_name(name) for name in (_LOCAL, f"*.{_LOCAL}", os.uname().nodename, *names, *self._listed)}
+        listed = os.environ.get(HOSTS, "").replace(",", " ").split()
+        self._names = {_name(name) for name in (_LOCAL, f"*.{_LOCAL}", os.uname().nodename, *names, *listed)}
         self._domains = tuple(name[1:] for name in self._names if name.startswith("*."))
         self._setting = setting
         self._short_names = short_names
@@ -74,29 +70,18 @@ class OriginCheck:
         """Cached results by Host header."""
         self._warnings = 0
 
-    def protect(
-        self, router: Router, is_mutation: Callable[[Request], bool] = is_mutation, *, monitors: bool = False
-    ) -> Router:
-        """Wrap ``router`` with the checks. With ``monitors``, clients other than browsers may read under any name."""
+    def protect(self, router: Router, is_mutation: Callable[[Request], bool] = is_mutation) -> Router:
+        """Wrap ``router`` with the checks."""
 
         def route(request: Request) -> Response | Pending:
-            mutation = is_mutation(request)
             host = request.headers.get("host", "")
-            if not self._is_ours(host):
-                is_monitor = monitors and not (mutation or _may_be_browser(request))
-                if not (is_monitor or (self._only_browsers and not _has_browser_headers(request))):
-                    return self._refuse(_name(host))
-            if mutation and _is_foreign(request, host):
+            if not self._is_ours(host) and (not self._only_browsers or _has_browser_headers(request)):
+                return self._refuse(_name(host))
+            if is_mutation(request) and _is_foreign(request, host):
                 return error_response(403, "cross-site requests must not change state")
             return router(request)
 
         return route
-
-    def protect_monitoring(
-        self, host: str, router: Router, is_mutation: Callable[[Request], bool] = is_mutation
-    ) -> Router:
-        """Like ``protect``, for a port on ``host`` that monitoring systems read."""
-        return self.protect(router, is_mutation, monitors=not (self._listed or is_loopback(host)))
 
     def _refuse(self, name: str) -> Response:
         why = (
@@ -132,20 +117,6 @@ def _name(host: str) -> str:
     """Return the normalized name in a Host header, without the port."""
     name, separator, port = host.rpartition(":")
     return (name if separator and port.isdigit() else host).lower().rstrip(".")
-
-
-def _may_be_browser(request: Request) -> bool:
-    """Return whether a browser may have sent the request.
-
-    A page can change User-Agent but not Accept-Encoding. A browser lists several codings in that header, except in a
-    range request, where it sends ``identity``.
-    """
-    headers = request.headers
-    return (
-        headers.get("accept-encoding", "gzip") != "gzip"
-        or "range" in headers
-        or "Mozilla" in headers.get("user-agent", "")
-    )
 
 
 def _has_browser_headers(request: Request) -> bool:

@@ -5,14 +5,11 @@ import pytest
 from quorate.common.net.http.message import Request, Response
 from quorate.common.net.http.origin_check import HOSTS, OriginCheck
 
-NETWORK = "10.0.0.1"
 ORIGIN_CHECK = OriginCheck(["Registry.example", "lb"])
 
 
-def status_of(
-    method: str, headers: dict[str, str], on: str = "127.0.0.1", origin_check: OriginCheck = ORIGIN_CHECK
-) -> int:
-    response = origin_check.protect_monitoring(on, lambda request: Response(200))(
+def status_of(method: str, headers: dict[str, str], origin_check: OriginCheck = ORIGIN_CHECK) -> int:
+    response = origin_check.protect(lambda request: Response(200))(
         Request(method, "/", [], headers, b"", ("192.0.2.7", 4711))
     )
     assert isinstance(response, Response)
@@ -33,7 +30,7 @@ def test_addresses_and_known_names_are_served(host: str) -> None:
 )
 def test_dns_rebinding_is_rejected(host: str) -> None:
     assert status_of("GET", {"host": host}) == 403
-    assert status_of("PUT", {"host": host}, NETWORK) == 403
+    assert status_of("PUT", {"host": host}) == 403
 
 
 @pytest.mark.parametrize(
@@ -55,26 +52,10 @@ def test_cross_site_write_is_rejected(headers: dict[str, str], status: int) -> N
     assert status_of("GET", {"host": "lb:8500", **headers}) == 200
 
 
-@pytest.mark.parametrize(
-    ("headers", "status"),
-    [
-        ({"user-agent": "Prometheus/3.5.0", "accept-encoding": "gzip"}, 200),
-        ({"user-agent": "kube-probe/1.33", "connection": "close"}, 200),
-        ({"user-agent": "Mozilla/5.0"}, 403),
-        ({"user-agent": "Prometheus/3.5.0", "accept-encoding": "gzip, deflate"}, 403),
-        ({"user-agent": "Prometheus/3.5.0", "accept-encoding": "identity"}, 403),
-        ({"range": "bytes=0-"}, 403),
-    ],
-)
-def test_unknown_host_is_allowed_for_monitoring_but_not_browsers(headers: dict[str, str], status: int) -> None:
-    assert status_of("GET", {"host": "zk-0.zk.svc:7000", **headers}, NETWORK) == status
-    assert status_of("GET", {"host": "lb:7000", **headers}, NETWORK) == 200
-
-
 def test_environment_adds_allowed_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(HOSTS, "Metrics.example:7000, *.zk.svc")
     wanted = {"metrics.example": 200, "zk-0.zk.svc:7000": 200, "lb": 200, "otherzk.svc": 403, "a.zk.svc.example": 403}
-    assert {host: status_of("GET", {"host": host}, NETWORK, OriginCheck(["lb"])) for host in wanted} == wanted
+    assert {host: status_of("GET", {"host": host}, OriginCheck(["lb"])) for host in wanted} == wanted
 
 
 def test_rejection_names_the_setting(caplog: pytest.LogCaptureFixture) -> None:
