@@ -254,7 +254,7 @@ def test_the_agent_describes_itself_and_streams_its_log(ours: Agents) -> None:
     with connection.getresponse() as response:
         assert json.load(response)["HumanVersion"] == agent.get("/v1/agent/self")["Config"]["Version"]
         assert response.headers["X-Consul-Default-ACL-Policy"] == "allow"
-    connection.request("GET", "/v1/agent/self", headers={"Host": "unknown.example"})
+    connection.request("GET", "/v1/agent/self", headers={"Host": "unknown.example", "User-Agent": "Mozilla/5.0"})
     assert connection.getresponse().status == 403
     connection.close()
 
