@@ -6,8 +6,10 @@ The error texts are those that Redis sends before it closes the connection.
 from quorate.servers.sentinel.protocol.resp import INLINE_MAX, ProtocolError, parse_integer
 from quorate.servers.sentinel.protocol.split_args import words
 
-BYTES_MAX = 256 * 1024
-"""The size limit of a request. A sentinel stores no data, so its longest requests are ACL rules."""
+BULK_MAX = 512 << 20
+"""The size limit of an argument: the default of Redis's ``proto-max-bulk-len``."""
+BYTES_MAX = 1 << 30
+"""The size limit of a request: the default of Redis's ``client-query-buffer-limit``."""
 ARGUMENTS_MAX = 1 << 20
 UNAUTHENTICATED_ARGUMENTS = 10
 UNAUTHENTICATED_BULK = 16 * 1024
@@ -30,6 +32,10 @@ class RequestParser:
         self._buffer = b""
         self._at = 0
         """The position of the first unparsed byte in the buffer."""
+        self._missing = 0
+        """The number of bytes that the buffer lacks for the current argument."""
+        self._rest = bytearray()
+        """Those that have arrived. They join the buffer together, so that a long argument is not copied many times."""
         self._arguments: list[bytes] = []
         self._left = 0
         """The number of arguments that the current request still lacks."""
@@ -39,10 +45,15 @@ class RequestParser:
     @property
     def buffered_bytes(self) -> int:
         """The number of received bytes that ``take`` has not returned yet."""
-        return len(self._buffer) - self._at + self._size
+        return len(self._buffer) - self._at + len(self._rest) + self._size
 
     def add(self, data: bytes) -> None:
         """Append received bytes for ``take``."""
+        if self._missing:
+            self._rest += data
+            if len(self._rest) < self._missing:
+                return
+            data, self._rest, self._missing = bytes(self._rest), bytearray(), 0
         self._buffer = self._buffer[self._at :] + data if self._buffer else data
         self._at = 0
 
@@ -104,12 +115,13 @@ class RequestParser:
         if buffer[at] != 0x24:  # $
             raise ProtocolError(f"expected '$', got '{chr(buffer[at])}'")
         length = parse_integer(buffer[at + 1 : end])
-        if length is None or length < 0 or self._size + length > BYTES_MAX:
+        if length is None or not 0 <= length <= BULK_MAX or self._size + length > BYTES_MAX:
             raise ProtocolError("invalid bulk length")
         if length > UNAUTHENTICATED_BULK and not self.trusted:
             raise ProtocolError("unauthenticated bulk length")
         following = end + 4 + length
         if len(buffer) < following:
+            self._missing = following - len(buffer)
             return -1
         self._arguments.append(buffer[end + 2 : following - 2])
         self._size += length + 16

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.servers.sentinel.protocol.requests import BYTES_MAX, RequestParser
+from quorate.servers.sentinel.protocol.requests import RequestParser
 from quorate.servers.sentinel.protocol.resp import ProtocolError, command
 
 pytestmark = pytest.mark.slow
@@ -29,7 +29,7 @@ def test_requests_are_parsed_in_any_fragmentation() -> None:
         (b"*2000000\r\n", "invalid multibulk length"),
         (b"*1\r\n:3\r\n", "expected '$', got ':'"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
-        (b"*1\r\n$2000000\r\n", "invalid bulk length"),
+        (b"*1\r\n$600000000\r\n", "invalid bulk length"),
         (b'ping "\r\n', "unbalanced quotes in request"),
         (b"x" * 70000, "too big inline request"),
         (b"*" + b"1" * 70000, "too big mbulk count string"),
@@ -53,12 +53,23 @@ def test_unauthenticated_requests_have_lower_limits() -> None:
             feed(requests, data)
 
 
-def test_total_argument_size_is_bounded() -> None:
+def test_long_argument_arrives_in_many_reads() -> None:
+    argument = bytes(range(256)) * 20_000
+    stream, requests = command("PING", argument) + command("PING"), RequestParser()
+    assert feed(requests, stream[:1000]) == feed(requests, stream[1000:2000]) == []
+    assert requests.buffered_bytes > 1990
+    found = [one for at in range(2000, len(stream), 1000) for one in feed(requests, stream[at : at + 1000])]
+    assert found == [[b"PING", argument], [b"PING"]]
+
+
+@pytest.mark.patches
+def test_total_argument_size_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.servers.sentinel.protocol.requests.BYTES_MAX", 256_000)
     requests = RequestParser()
     feed(requests, b"*1000\r\n" + (b"$10000\r\n" + b"x" * 10000 + b"\r\n") * 20)
     with pytest.raises(ProtocolError):
         feed(requests, (b"$10000\r\n" + b"x" * 10000 + b"\r\n") * 10)
-    assert requests.buffered_bytes < 2 * BYTES_MAX
+    assert requests.buffered_bytes < 512_000
 
 
 def test_inline_commands_support_quotes() -> None:

@@ -23,7 +23,7 @@ from quorate.servers.sentinel.timings import GROUP_POLL_PERIOD
 log = getLogger(__name__)
 
 COMMAND_BYTES = 64 * 1024
-"""The size after which the remaining packets go into another command. A request is limited to 256 KB."""
+"""The size after which the remaining packets go into another command."""
 
 _TAKEN, _UNKNOWN_MASTER, _DEFAULT_MODE, _INVALID = b"0123"
 _ERRORS = {_UNKNOWN_MASTER: NOT_MONITORING, _DEFAULT_MODE: NOT_STRICT, _INVALID: "rejects this sentinel's messages"}
