@@ -62,6 +62,26 @@ def test_change_wakes_a_blocking_query_on_another_member(members: list[consul.Co
     assert "py-web" not in one.catalog.services()[1]
 
 
+def test_names_that_differ_in_case_are_one_service(members: list[consul.Consul]) -> None:
+    one, two = members
+
+    def listed(name: str, index: int = 0) -> tuple[int, list[str]]:
+        found_index, found = two.health.service(name, index=index or None, wait="60s")
+        return int(found_index), sorted(entry["Service"]["ID"] for entry in found)
+
+    one.agent.service.register("cased", service_id="lower")
+    one.agent.service.register("Cased", service_id="upper")
+    index, found = listed("cased")
+    assert found == ["lower", "upper"]
+    assert listed("Cased") == listed("CASED") == (index, found)
+    assert len(two.catalog.service("cased")[1]) == 2
+    one.agent.service.deregister("upper")
+    later, found = listed("cased", index)
+    assert (found, later > index) == (["lower"], True)
+    one.agent.service.deregister("lower")
+    assert listed("Cased", later)[1] == []
+
+
 @pytest.mark.compat
 @pytest.mark.skipif(not PYTHON_CONSUL.exists(), reason="no python-consul: scripts/deps/python-consul fetches it")
 def test_python_consul(nodes: RegistryNodes) -> None:

@@ -58,6 +58,16 @@ def test_client_without_a_valid_token_is_denied(nodes: RegistryNodes) -> None:
     assert status_of(nodes, "/v1/status/leader") == 200
 
 
+def test_token_reads_only_the_spellings_that_it_names(nodes: RegistryNodes) -> None:
+    root, web = (consul.Consul(port=int(nodes.http[0].rpartition(":")[2]), token=token) for token in (ROOT, WEB))
+    for name in ("web", "WEB"):
+        root.agent.service.register(name, service_id=f"cased-{name.islower()}")
+    for client, names in ((root, ["WEB", "web"]), (web, ["web"])):
+        assert sorted(entry["ServiceName"] for entry in client.catalog.service("web")[1]) == names
+    for is_lower in (True, False):
+        root.agent.service.deregister(f"cased-{is_lower}")
+
+
 def test_basic_auth_password_acts_as_a_token(nodes: RegistryNodes) -> None:
     paths = ("/ui/", "/eureka/apps")
     statuses = {

@@ -18,6 +18,7 @@ from quorate.servers.registry.registry import UNAVAILABLE, Done, EditRejectedErr
 from quorate.servers.registry.state.hosts import derived_node
 from quorate.servers.registry.state.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node, Record
 from quorate.servers.registry.state.replica import Plan
+from quorate.servers.registry.state.rows import SERVICES
 
 CONSUL_SERVICE = "consul"
 """The name of the service whose instances are the members themselves.
@@ -109,7 +110,12 @@ class CatalogBackend:
                 _index(self._node_ids, node.id, name, present)
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
-        _index(self._names, key.service.lower(), key.service, key.service in self.catalog.services())
+        exists = key.service in self.catalog.services()
+        _index(self._names, key.service.lower(), key.service, exists)
+        if not exists:
+            # The other spellings now carry the service's index, which must reflect this removal.
+            for spelling in self.spellings(key.service):
+                self.catalog.reached(self.catalog.table_index(SERVICES), spelling)
         self._relabel(before, after)
 
     def _relabel(self, before: Record | None, after: Record | None) -> None:
@@ -131,25 +137,28 @@ class CatalogBackend:
 
     # ---- name resolution
 
-    def service_name(self, name: str) -> str:
-        """Return the catalog's spelling of a service name."""
-        if name in self.catalog.services():
-            return name
-        return next(iter(self._names.get(name.lower(), ())), name)
+    def spellings(self, service: str) -> list[str]:
+        """Return the names under which a service has instances. As in Consul, lookups ignore case."""
+        folded = service.lower()
+        return sorted({*self._names.get(folded, ()), *([folded] if folded == CONSUL_SERVICE else ())})
 
     def instances(self, service: str) -> tuple[Instance, ...]:
-        """Return a service's instances. For the service "consul", these include the servers."""
-        found = self.catalog.instances(service)
-        if service != CONSUL_SERVICE:
+        """Return the instances of all spellings of a service. For the service "consul", these include the servers."""
+        found: tuple[Instance, ...] = ()
+        for spelling in self.spellings(service):
+            found += self.catalog.instances(spelling)
+        if service.lower() != CONSUL_SERVICE:
             return found
         return (*found, *map(self._consul_instance, sorted({*self.registry.members.alive, *self.server_agents})))
 
     def index_of(self, service: str) -> int:
-        """Return the index of a service.
+        """Return the index of a service, in all its spellings.
 
         The service "consul" has the index of the whole catalog, because it depends on the members and their nodes.
         """
-        return self.catalog.index if service == CONSUL_SERVICE else self.catalog.index_of(service)
+        if service.lower() == CONSUL_SERVICE:
+            return self.catalog.index
+        return max(map(self.catalog.index_of, self.spellings(service) or [service]))
 
     def on_node(self, node: str) -> tuple[Instance, ...]:
         """Return a node's instances. On a server's node, these include the service "consul"."""
@@ -216,12 +225,13 @@ class CatalogBackend:
         nodes = self.nodes()
         return ((one.node, one.service, (one, nodes.get(one.node) or self.node_of(one))) for one in instances)
 
-    def version_of(self, listing: Listing, service: str) -> tuple[CacheKey, int]:
-        """Return a part of a list's cache key, and its version. ``service`` has the catalog's spelling."""
+    def version_of(self, listing: Listing) -> tuple[CacheKey, int]:
+        """Return a part of a list's cache key, and its version."""
         if listing.only_nodes:
             return (), self.node_changes
+        service = listing.service.lower()
         if service not in ("", CONSUL_SERVICE):
-            return (service,), self.index_of(service)
+            return tuple(self.spellings(service)), self.index_of(service)
         # Include the servers' ports in the key, because they can change while the catalog stays the same.
         servers = repr([(one.node, one.port) for one in self.instances(CONSUL_SERVICE)])
         return (service, servers), self.catalog.changes

@@ -160,12 +160,15 @@ def _wake(queries: Sequence["_ListQuery"]) -> Iterator[None]:
             yield
 
 
-def _effective_rules(rules: Rules | None, service: str) -> Rules | None:
-    """Return ``rules``, or None if they hide nothing in the list, so that all such tokens share one body."""
+def _effective_rules(rules: Rules | None, services: Sequence[str]) -> Rules | None:
+    """Return ``rules``, or None if they hide nothing in the list, so that all such tokens share one body.
+
+    ``services`` are the names in the list, if it is that of one service.
+    """
     if rules is None or "node" not in rules.reads_all:
         return rules
-    reads_services = rules.allows("service", service, False) if service else "service" in rules.reads_all
-    return None if reads_services else rules
+    reads_these = services and all(rules.allows("service", service, False) for service in services)
+    return None if reads_these or "service" in rules.reads_all else rules
 
 
 class _ListQuery(CatalogQuery):
@@ -200,8 +203,7 @@ class _ListQuery(CatalogQuery):
     def _look_up(self) -> Response | None:
         """Return the response if it is ready. Otherwise wait for a change, or for the body to be built."""
         backend, request = self._backend, self._request
-        # Resolve the name on each read, because the service may appear with another spelling while the query waits.
-        service = backend.service_name(self.listing.service)
+        service = self.listing.service
         index = backend.index_of(service) if service else backend.catalog.index
         if not self.is_satisfied_by(index):
             self._watching = True
@@ -210,8 +212,8 @@ class _ListQuery(CatalogQuery):
         self._read_at = index, request.authorizer.rules
         if not request.authorizer.allows_any(self.listing.resource) and not learns_of_hidden(request):
             return self._response(self.listing.empty)
-        rules = _effective_rules(request.authorizer.rules, service)
-        scope, version = backend.version_of(self.listing, service)
+        rules = _effective_rules(request.authorizer.rules, backend.spellings(service))
+        scope, version = backend.version_of(self.listing)
         key = request.path, self._selection, "" if rules is None else rules.digest, *scope
         if (body := backend.bodies.find(key, version)) is not None:
             return self._response(body)

@@ -49,7 +49,7 @@ class InstanceList:
         required_tags, meta, predicate = tags(request), node_meta(request), filter_of(request, self._kind)
 
         def rows() -> Iterable[Row]:
-            return backend.rows(backend.instances(backend.service_name(service)))
+            return backend.rows(backend.instances(service))
 
         def entries(record: tuple[Instance, Node]) -> list[tuple[bool, bytes]]:
             instance, node = record

@@ -198,13 +198,15 @@ class _Resolution:
 
     def _healthy(self, service: str, tag: str = "") -> Iterator[Instance]:
         """Yield the instances that a response may have, in random order. Most responses need only the first few."""
-        service, allows = self._backend.service_name(service), self._authorizer.allows
+        allows = self._authorizer.allows
+        readable = [spelling for spelling in self._backend.spellings(service) if allows("service", spelling)]
         accepted = (PASSING,) if self._settings.only_passing else (PASSING, WARNING)
-        instances = self._backend.instances(service) if allows("service", service) else ()
+        instances = self._backend.instances(service) if readable else ()
         return (
             instance
             for instance in _shuffled(instances, self._backend.env.random)
-            if allows("node", instance.node)
+            if instance.service in readable
+            and allows("node", instance.node)
             and (not tag or tag in (own.lower() for own in instance.tags))
             and self._status(instance) in accepted
         )

@@ -49,7 +49,7 @@ class HealthEndpoints:
         backend, service = self._backend, require_name(rest, "service name")
 
         def holders() -> _Holders:
-            return [], backend.instances(backend.service_name(service))
+            return [], backend.instances(service)
 
         return self._list(request, topics.of_service(service), holders, service)
 

@@ -234,7 +234,7 @@ def _settings(autopilot: Autopilot, backend: CatalogBackend, request: Request, r
 
 
 def _usage(backend: CatalogBackend, request: Request, rest: str) -> Response:
-    counts = {name: len(backend.instances(name)) for name in (*backend.catalog.services(), CONSUL_SERVICE)}
+    counts = {name.lower(): len(backend.instances(name)) for name in (*backend.catalog.services(), CONSUL_SERVICE)}
     kinds, billable = dict.fromkeys(("connect-native", "connect-proxy", *_GATEWAYS), 0), 0
     for entry in map(service_json, backend.catalog.all().values()):
         billable += "Kind" not in entry

@@ -192,17 +192,18 @@ class QueryEndpoints:
     def _readable_instances(self, service: JsonObject, authorizer: Authorizer) -> tuple[list[Instance], bool]:
         """Return the selected instances that the client may read, and whether ACLs have hidden any others."""
         selected = self._instances(service)
-        if not authorizer.allows("service", self._backend.service_name(service["Service"])):
+        names = [name for name in self._backend.spellings(service["Service"]) if authorizer.allows("service", name)]
+        if not names:
             return [], any(selected)
         found = list(selected)
-        readable = [one for one in found if authorizer.allows("node", one.node)]
+        readable = [one for one in found if one.service in names and authorizer.allows("node", one.node)]
         return readable, len(readable) < len(found)
 
     def _instances(self, service: JsonObject) -> Iterator[Instance]:
         backend = self._backend
         tags = [tag.lower() for tag in service["Tags"] or []]
         ignored = service["IgnoreCheckIDs"] or []
-        for instance in () if service["Connect"] else backend.instances(backend.service_name(service["Service"])):
+        for instance in () if service["Connect"] else backend.instances(service["Service"]):
             node, own = backend.node_of(instance), {tag.lower() for tag in instance.tags}
             if not has_meta(node, (service["NodeMeta"] or {}).items()):
                 continue
