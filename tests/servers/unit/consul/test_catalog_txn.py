@@ -41,6 +41,23 @@ def test_one_of_several_concurrent_transactions_wins_entirely(servers: VirtualSe
     assert ports(servers) == {"db": 0, "web": winner, f"s{winner}": 0}
 
 
+@pytest.mark.parametrize("holder", ["web", ""])
+def test_cas_on_a_check_fails_only_if_that_check_has_changed(servers: VirtualServers, holder: str) -> None:
+    def check(verb: str, name: str, **fields: object) -> dict[str, Any]:
+        return {"Check": {"Verb": verb, "Check": {"Node": "a", "CheckID": name, "ServiceID": holder, **fields}}}
+
+    index = servers.put("txn", [check("set", "mine")])["Results"][0]["Check"]["ModifyIndex"]
+    servers.put("txn", [check("set", "other"), service("set", "web", Port=80)])
+    for wrong in (0, index - 1, index + 1000):
+        assert servers.request(1, "PUT", "/v1/txn", [check("cas", "mine", ModifyIndex=wrong)]).status == 409
+    sent = [
+        servers.send(sid, "PUT", "/v1/txn", [check("cas", "mine", Output=str(sid), ModifyIndex=index)])
+        for sid in MEMBERS
+    ]
+    servers.advance(1)
+    assert sorted(exchange.status for exchange in sent) == [200, 409, 409]
+
+
 def test_records_that_are_only_read_are_verified(servers: VirtualServers) -> None:
     sent = [
         servers.send(sid, "PUT", "/v1/txn", [service("get", kept), service("delete", removed)])

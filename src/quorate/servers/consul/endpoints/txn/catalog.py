@@ -1,6 +1,7 @@
 """The Node, Service and Check operations of a transaction, with the results and errors of Consul's ``txnDispatch``.
 
 The operations run in order on a copy of the records that they touch. A check has the index of its node or service.
+Its ``cas`` accepts each index that it has had since it last changed itself.
 """
 
 from collections.abc import Sequence
@@ -25,6 +26,7 @@ from quorate.servers.registry.state.records import (
     is_copy,
     without_check,
 )
+from quorate.servers.registry.state.rows import check_row_of
 
 KINDS: Final = ("Node", "Service", "Check")
 _VERBS: Final = ("get", "set", "cas", "delete", "delete-cas")
@@ -269,12 +271,18 @@ class CatalogTxn:
                 matches = (
                     identity not in self._written
                     and stored is not None
-                    and max(stored.modified, 1) == operation.modified
+                    and self._unchanged_since(operation, stored) <= operation.modified <= max(stored.modified, 1)
                 )
             if not matches:
                 action = "set" if operation.verb == "cas" else "delete"
                 raise _FailedError(f"failed to {action} {operation.subject}, index is stale")
         self._written.add(identity)
+
+    def _unchanged_since(self, operation: CatalogOperation, stored: Node | Instance) -> int:
+        """Return the index of the last change of the operation's object, which is ``stored`` or one of its checks."""
+        rows = self._backend.registry.service.machine.tables.rows
+        row = rows.get(check_row_of(stored, operation.id)) if operation.kind == "Check" else None
+        return max(stored.modified, 1) if row is None else row.modified
 
     def _get(self, operation: CatalogOperation, record: Node | Instance | None, check: Check | None = None) -> None:
         if record is None:
