@@ -183,3 +183,18 @@ def test_a_later_restore_into_a_new_cluster_repeats_no_index() -> None:
             assert value(new, "a") == b"saved"
             indexes.append([put_index(new) for _ in range(3)])
     assert min(indexes[1]) > max(indexes[0])
+
+
+def test_repeated_restores_into_one_cluster_stay_below_a_later_restore_elsewhere() -> None:
+    with VirtualServers() as first:
+        first.put("kv/a", "saved")
+        file = save(first)
+        for _ in range(3):
+            first.advance(0.1)
+            first.put("snapshot", file)
+        first.put("kv/a", "newer")
+        highest = first.stores[first.leader].service.machine.store.revision
+    with VirtualServers() as second:
+        second.advance(5)
+        second.put("snapshot", file)
+        assert second.stores[second.leader].service.machine.store.revision > highest

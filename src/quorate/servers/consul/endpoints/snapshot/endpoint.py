@@ -52,8 +52,8 @@ _NOT_SAVED: Final = frozenset(table.name.encode() for table in (MEMBERS, EVENTS,
 _STAGE_BYTES: Final = 256 << 10
 _SESSION_TTL: Final = 1 * MINUTE
 _ATTEMPTS_MAX: Final = 5
-_REVISIONS_MEANWHILE: Final = 1 << 32
-"""An upper bound on the number of revisions that a cluster issues during a restore."""
+_REVISIONS_MEANWHILE: Final = 1 << 20
+"""The revisions that a cluster may issue during a restore, if this server's clock is behind its revision."""
 
 Value = TypeVar("Value")
 _Steps = Generator[bytes | None, Result | HttpError | None, Value]
@@ -144,6 +144,8 @@ class SnapshotEndpoint:
             assert result is not None
             if isinstance(result, Result) and result.status == commands.OK:
                 return
+            if isinstance(result, Result) and result.status == commands.FENCED:
+                raise HttpError(500, "nothing was restored: the cluster has changed during the restore; try again")
             if isinstance(result, Result):
                 result = HttpError(500, commands.MESSAGES[result.status])
             is_open = kind == commands.RESTORE and not str(result).startswith(NO_LEADER)
@@ -162,9 +164,11 @@ class SnapshotEndpoint:
 
     def _replace(self, reader: archive.Reader, session: int, run: Callable[[int, bytes], _Steps[None]]) -> _Steps[None]:
         # Skip ahead to a revision that neither cluster has used. The cluster that saved the snapshot may have issued
-        # many fencing tokens since, and this cluster issues more during the restore.
-        unused = restored_revision(reader.revision, self._store.env.wall_ms())
-        revision = max(unused, self._service.machine.store.revision + _REVISIONS_MEANWHILE)
+        # many fencing tokens since. A revision ahead of the clock could be repeated by a later restore elsewhere, so no
+        # margin is added to it. The store refuses the restore if its own writes reach the revision first.
+        revision = restored_revision(reader.revision, self._store.env.wall_ms())
+        if revision <= (current := self._service.machine.store.revision):
+            revision = current + _REVISIONS_MEANWHILE
         failed_checks: list[bytes] = []
         records = chain(self._adapted(reader.records(), failed_checks), self._kept())
         yield from run(commands.OPEN_SESSION, commands.open_session_body(_SESSION_TTL // MILLISECOND, session))
