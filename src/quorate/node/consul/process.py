@@ -101,6 +101,7 @@ class AgentProcess:
                 from quorate.node.consul import server
 
                 server.check_config(config)
+                server.check_formats(env, config)
             elif not (config.internal_tls.verify_outgoing or config.internal_tls.verify_incoming):
                 # Open a port that refers joining agents to the servers. This works only without TLS, because with TLS a
                 # joining agent expects the certificate of a server.

@@ -7,8 +7,10 @@ The store has no client port here, because its client protocol has no ACL tokens
 import logging
 import os
 from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
 from enum import Enum, auto
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from quorate import builds
@@ -19,7 +21,7 @@ from quorate.common.net.backlog import Backlog
 from quorate.common.net.http.message import Pending, Request, Response
 from quorate.common.net.http.server import HttpServer
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.errors import CorruptionError, QuorateError, UsageError
+from quorate.errors import CorruptionError, QuorateError, StorageError, UsageError
 from quorate.node.consul.recovery import RAFT, Recovery
 from quorate.node.consul.registry import RegistryComponent
 from quorate.node.consul.telemetry import Gauge
@@ -33,6 +35,7 @@ from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.memory_disk import MemoryVolume, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
+from quorate.servers.consensus.paxos import offline
 from quorate.servers.consensus.paxos.health import health_of
 from quorate.servers.consensus.paxos.members import PaxosMember
 from quorate.servers.consul.acl.resolver import AclResolver
@@ -111,6 +114,14 @@ def check_config(config: AgentConfig) -> None:
             " the keys, run `consul kv export` against Consul and `consul kv import` against the new servers. Agents"
             " register their services again; ACL tokens, prepared queries and external nodes must be created again"
         )
+
+
+def check_formats(env: AsyncioEnvironment, config: AgentConfig) -> None:
+    """Raise NewerFormatError for a later store, which opens only after the agent has written its own files."""
+    for store in () if config.dev else Path(config.data_dir, FOLDER).glob(f"*/{records.STORE}"):
+        # The store reports an unreadable file itself, with its remedy.
+        with suppress(StorageError), closing(FileDisk(str(store), env.loop)) as disk:
+            offline.check_formats(disk, f"{store}/")
 
 
 class ServerComponent:

@@ -173,6 +173,7 @@ NEWER = {
     "consul/1/data/agent/journal": with_first_line,
     "consul/1/data/server/state.json": with_key("format"),
     "consul/1/data/server/886f0f141f0647f9/store/quorate.superblock": newer_superblock,
+    "consul/1/data/server/886f0f141f0647f9/store/journal/00000001": with_header,
     "sentinel/1/state.conf": newer_agreement,
     "quorate.json": with_key("layout"),
     "settings.json": with_key("version"),
@@ -216,6 +217,4 @@ def test_a_newer_format_is_refused_by_name_and_nothing_is_changed(name: str, tmp
     assert done.returncode != 0, output
     assert f"{'`sentinel agreement`' if path.name == 'state.conf' else path} has format version 9" in output
     assert "damaged" not in output
-    # A Consul server saves its own state, in the formats that it has just read, before it opens its store.
-    checked = path.parent if path.parent.name == "store" else tmp_path
-    assert [file for file, _ in hashes(tmp_path).items() ^ before.items() if file.is_relative_to(checked)] == []
+    assert {file for file, _ in hashes(tmp_path).items() ^ before.items()} == set()

@@ -1,14 +1,32 @@
 """Reads a group's state from the data directory of a stopped member, or a copy of it, for exports and restores."""
 
+from struct import Struct
+from typing import Final
+
+from quorate import formats
 from quorate.common.disk import Disk
 from quorate.errors import CorruptionError
-from quorate.servers.consensus.paxos import snapshots
+from quorate.servers.consensus import superblock
+from quorate.servers.consensus.paxos import journal, snapshots
 from quorate.servers.consensus.paxos.journal import GroupLog
 from quorate.servers.consensus.paxos.log import Log
 from quorate.servers.consensus.paxos.members import Members
 from quorate.servers.consensus.paxos.messages import Kind
 from quorate.servers.consensus.state_machine import Restorer
 from quorate.servers.consensus.terms import TermHistory, Terms
+
+_MAGIC_AND_VERSION: Final = Struct(">8sI")
+"""The start of every journal segment and snapshot."""
+
+
+def check_formats(disk: Disk, folder: str) -> None:
+    """Raise NewerFormatError if a later Quorate has written one of the files. Also raises StorageError."""
+    superblock.read(disk, 0, folder)
+    for kind in (journal, snapshots):
+        for name in disk.list(kind.FOLDER) if disk.exists(kind.FOLDER) else ():
+            head = disk.read(f"{kind.FOLDER}/{name}", 0, _MAGIC_AND_VERSION.size)
+            if len(head) == _MAGIC_AND_VERSION.size and head.startswith(kind.MAGIC):
+                formats.check_version(f"{folder}{kind.FOLDER}/{name}", _MAGIC_AND_VERSION.unpack(head)[1], kind.VERSION)
 
 
 def read(disk: Disk, found: GroupLog, restorer: Restorer, folder: str) -> tuple[TermHistory, Members, list[bytes]]:
