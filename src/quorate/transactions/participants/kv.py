@@ -130,6 +130,7 @@ class AsyncKv:
             key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
             value: The value, at most 1 MiB.
             version: If given, the transaction aborts unless the key has this version. 0 means that it must not exist.
+                Versions start again after a deletion. To detect a change since a read, read the key with ``get``.
 
         Raises:
             UsageError: The key or the value has an invalid size.
