@@ -126,8 +126,8 @@ class UniformCluster(NamedTuple):
 def _warn_of_exposure(bind: str) -> None:
     if not bind.startswith("127."):
         sys.stderr.write(
-            f"warning: the client ports listen on {bind}. Except for Redis and the sentinels, they have no "
-            "authentication by default, so anyone who can reach them can read and change their data.\n"
+            f"warning: the client ports listen on {bind}, by default without authentication or encryption. Only Redis "
+            "and the sentinels get a password. Anyone who can reach the others can read and change their data.\n"
         )
 
 

@@ -21,8 +21,14 @@ def with_redis_password(options: ClusterOptions, folder: DataFolder) -> ClusterO
     """Return ``options`` with the data folder's password, if the ports would be open without it. Raises UsageError."""
     security = options.security.get("sentinel", Security())
     without_own = [name for name in ("redis", "sentinel") if not options.settings.get(name, {}).get("requirepass")]
-    opened_by_user = options.settings.get("redis", {}).get("protected-mode", "").lower() == "no"
-    if is_loopback(options.bind) or security.password or security.mutual or opened_by_user or not without_own:
+    if is_loopback(options.bind) or security.password or security.mutual or not without_own:
+        return options
+    if options.settings.get("redis", {}).get("protected-mode", "").lower() == "no":
+        # The data folder keeps the setting, so it may come from an earlier start on loopback.
+        sys.stderr.write(
+            f"warning: because of redis.protected-mode=no, there is no password for {' and '.join(without_own)}, so "
+            "other hosts can write files as your user. To get one, pass --unset redis.protected-mode.\n"
+        )
         return options
     path = os.path.join(folder.path, FILE)
     if not os.path.lexists(path):

@@ -85,7 +85,9 @@ def test_redis_and_the_sentinels_require_a_generated_password(
         assert client.get("key") == b"value"
 
 
-def test_redis_has_no_password_if_the_user_turns_protected_mode_off(network: Network, tmp_path: Path) -> None:
+def test_redis_has_no_password_if_the_user_turns_protected_mode_off(
+    network: Network, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     host = network.host(0)
     with redis_cluster(network, tmp_path, f"--bind={host}"):
         pass
@@ -93,6 +95,7 @@ def test_redis_has_no_password_if_the_user_turns_protected_mode_off(network: Net
         with Sentinel([(host, 26379)]).master_for("mymaster") as master:
             assert master.set("key", "value")
         assert "auth-pass" not in (tmp_path / "sentinel/1/state.conf").read_text()
+    assert capfd.readouterr().err.count("there is no password for redis and sentinel") == 1
 
 
 @pytest.mark.parametrize("enabled", [False, True])
