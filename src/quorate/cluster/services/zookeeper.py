@@ -28,8 +28,6 @@ _MEMBERSHIP = re.compile(r"server\..*|(secureC|c)lientPort(Address)?|dynamicConf
 _INITIAL = "00000000"
 _JAAS = "jaas.conf"
 DIGEST_MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule"
-ADMIN_SERVER = {"admin.enableServer": "true", "admin.snapshot.enabled": "false", "admin.restore.enabled": "false"}
-"""The settings for an admin server that the user has not asked for. It can neither copy nor replace the data."""
 _SESSION_COUNTS = ("zk_global_sessions", "zk_local_sessions")
 
 
@@ -53,6 +51,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "admin.serverPort": ports["admin"],
     }
     if "admin.enableServer" not in layout.options.settings.get("zookeeper", {}):
+        from quorate.servers.zookeeper.config.environment import ADMIN_SERVER
+
         settings |= ADMIN_SERVER
     if not layout.options.safeguards:
         settings["quorate.safeguards"] = "false"

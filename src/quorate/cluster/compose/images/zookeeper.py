@@ -12,7 +12,6 @@ from quorate.cluster.compose.shell import Call
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services.seats import Seat
 from quorate.cluster.services.table import jaas_module
-from quorate.cluster.services.zookeeper import ADMIN_SERVER
 from quorate.common.security import jaas
 from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings
 from quorate.servers.zookeeper.config import environment, parser, sasl
@@ -89,7 +88,7 @@ class ZooKeeper(Server):
         elif config.admin_enabled:
             addresses["admin"] = config.admin_address
         elif "admin.enableServer" not in settings:  # The images run the AdminServer by default.
-            settings = ADMIN_SERVER | settings
+            settings = environment.ADMIN_SERVER | settings
             addresses["admin"] = config.admin_address
         ports = {name: address[1] for name, address in addresses.items() if address}
         if config.myself and not config.standalone:

@@ -10,6 +10,7 @@ import os
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from itertools import chain
 from typing import NamedTuple
 
 from quorate.common import mounts
@@ -19,6 +20,8 @@ from quorate.servers.zookeeper.config import parser, sasl
 from quorate.servers.zookeeper.config.member_config import MemberConfig
 from quorate.servers.zookeeper.config.unsupported_keys import OFF
 
+ADMIN_SERVER = {"admin.enableServer": "true", "admin.snapshot.enabled": "false", "admin.restore.enabled": "false"}
+"""The settings for an admin server that the user has not asked for. It can neither copy nor replace the data."""
 _SOURCE = "the environment"
 _LOCAL_FOLDER = "zookeeper-data"
 _SCRIPTS = ("java.env", "zookeeper-env.sh")
@@ -244,8 +247,12 @@ def parse(
     """
     ignored = IgnoredSettings(strict)
     file, settings, my_id = read_settings(environ, read, exists, ignored)
+    is_in_image = bool(environ.get("ZOO_CONF_DIR"))
+    if is_in_image and file == _SOURCE and all(setting.key != "admin.enableServer" for setting in settings):
+        # The original images run the admin server by default, and health checks call it.
+        settings = _last(chain((Setting(key, value, _SOURCE) for key, value in ADMIN_SERVER.items()), settings))
     config = parser.from_settings(settings, file, read, exists, ignored, my_id)
-    if environ.get("ZOO_CONF_DIR"):
+    if is_in_image:
         usual = [folder for each in (_OFFICIAL, _BITNAMI, _CONFLUENT) for folder in each.folders]
         config.warnings += mounts.missed_volumes((config.data_dir, config.data_log_dir), usual, read, exists)
     return config

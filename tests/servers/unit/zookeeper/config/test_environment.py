@@ -33,6 +33,19 @@ def test_no_variables_mean_one_server_on_2181_with_data_in_the_working_directory
     assert config.data_dir == config.data_log_dir == os.path.abspath("zookeeper-data")
 
 
+@pytest.mark.parametrize("variables", [{}, BITNAMI, CONFLUENT], ids=["official", "bitnami", "confluent"])
+def test_the_image_runs_the_admin_server_by_default_but_without_backups(variables: dict[str, str]) -> None:
+    config = in_image(variables, strict=True)
+    assert (config.admin_enabled, config.admin_snapshot, config.admin_restore) == (True, False, False)
+    assert in_image(variables | {"JVMFLAGS": "-Dzookeeper.admin.enableServer=true"}).admin_snapshot
+    assert not in_image(variables | {"JVMFLAGS": "-Dzookeeper.admin.enableServer=false"}).admin_enabled
+
+
+def test_the_admin_server_is_off_with_a_mounted_file_and_outside_the_image() -> None:
+    assert not in_image({}, {"/conf/zoo.cfg": "dataDir=/data\nclientPort=2181\n"}).admin_enabled
+    assert not environment.parse({}, lambda path: b"", lambda path: False).admin_enabled
+
+
 def test_the_official_images_variables() -> None:
     config = in_image(
         {
