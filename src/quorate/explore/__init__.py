@@ -46,10 +46,11 @@ These terms describe the results:
 - An **entry** is a row, a key, a message or a response. Its **resource** is the name of its table, key or topic.
 - **Noise** is data that differs even between fault-free runs, such as generated ids. A **mask** hides it.
 - The **oracle** decides what a correct result is. It holds the recordings with which experiments are compared.
-- The **baseline** is the file of ``--baseline``, which lists the findings that a team already knows.
+- The **baseline** is the file of ``--baseline``, which lists the findings and doubts that a team already knows.
 - An **outcome** is the result of one experiment. Its **verdict** says, for example, "passed" or "wrong".
 - The **history** of a run is the order of its reads and writes. It shows the **cause** of a wrong outcome, which is an
   **anomaly** such as a lost update, and the statement to blame. A **finding** is a group of outcomes with one cause.
+- A **tolerance** excuses a difference. It is proven or a guess. A **doubt** is a difference that only a guess excuses.
 - A **gap** is something that the search should have tested but could not, so the search is incomplete. A **limit** is
   something that the search leaves out on purpose.
 

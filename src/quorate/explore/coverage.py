@@ -10,7 +10,7 @@ from quorate.explore.language import tr
 from quorate.explore.oracle import Oracle
 from quorate.explore.runner import Runner
 from quorate.explore.services import SERVICES
-from quorate.explore.verdict.findings import Result, route_of
+from quorate.explore.verdict.findings import Result, route_of, stable_resource
 from quorate.explore.workload import OCCURRENCES, AppTraits, Workload
 from quorate.runtime.process.faketime import MISSING
 
@@ -47,8 +47,9 @@ def describe(
         backlogs = [" then ".join(map(str, schedule)) for schedule in oracle.allowed_backlogs]
         locations[tr("Differences that also arise if the workers begin only after both actions")] += backlogs
     locations[tr("Ignored by the scenario")] += runner.scenario.ignore
-    for reason, location in sorted({tolerated for outcome in result.outcomes for tolerated in outcome.tolerated}):
-        locations[reason].append(location)
+    for tolerance, change in (excuse for outcome in result.outcomes for excuse in outcome.excuses):
+        if tolerance.is_proven:
+            locations[tr(tolerance.reason)].append(stable_resource(change.entry))
     locations[tr("The data on these servers")] += [f"{host}:{port}" for host, port in runner.scenario.outside]
     result.not_compared += [
         f"{reason}: {', '.join(sorted(set(names)))}" for reason, names in locations.items() if names

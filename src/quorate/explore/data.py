@@ -78,6 +78,8 @@ class ActionResult(NamedTuple):
     """
     is_safe: bool = False
     """Whether all of its HTTP requests have a method that only asks for data, such as GET."""
+    retried_error: DataEntry | None = None
+    """The response to an earlier attempt, if that was a server error."""
 
     @property
     def status(self) -> int:
@@ -115,6 +117,8 @@ class Change:
     """The entry that was found, or the one that is missing."""
     expected: DataEntry | None = None
     """For a stale or changed entry, its version in the fault-free run."""
+    was_in_seed: bool = field(default=False, compare=False)
+    """Whether the seed has an entry with the same identity."""
 
     @property
     def columns(self) -> list[str]:

@@ -6,7 +6,8 @@ To avoid false alarms, a difference is reported only if it remains after three c
 - The experiment is replayed, in case the difference was an accident.
 - The apps are restarted and given time, in case they repair the data by themselves.
 
-If a check ends with an error, the difference is still reported, together with that error.
+If a check ends with an error, the difference is still reported, together with that error. A doubt is reported without
+these checks, because it accuses nothing.
 """
 
 from collections import defaultdict
@@ -22,6 +23,7 @@ from quorate.explore.case import Case
 from quorate.explore.data import ActionResult, ChangeKind, Observation
 from quorate.explore.experiment import Experiment
 from quorate.explore.experiments.expiry import EXPIRY
+from quorate.explore.known_findings import Known
 from quorate.explore.language import tr
 from quorate.explore.oracle import Oracle
 from quorate.explore.runner import ExperimentRun, Runner
@@ -82,15 +84,9 @@ class Examination:
     Call ``attempt`` first. If the outcome is wrong, call ``confirm`` before the runner performs any other run.
     """
 
-    def __init__(
-        self,
-        runner: Runner,
-        oracle: Oracle,
-        experiment: Experiment,
-        command: str,
-        is_known: Callable[[ExperimentOutcome], bool],
-    ) -> None:
-        self._is_known = is_known
+    def __init__(self, runner: Runner, oracle: Oracle, experiment: Experiment, command: str, known: Known) -> None:
+        self._known = known
+        self._excuses_queues = False
         self.experiment = experiment
         self.stopped_at_fault = False
         self._has_tried_recovery = False
@@ -147,14 +143,19 @@ class Examination:
         except RUN_ERRORS as error:
             self._runner.replace_processes()
             return replace(self.verdict(), recovery=tr("The confirmation did not finish: {error}", error=error))
+        # A job that is left in its queue may still run again. So the queue is excused only now, and only if no step of
+        # the recovery has shown other damage. Two actions may race for the polled data itself.
+        if self._is_wrong() and not self.experiment.competitor and self.oracle.queues(self._runner, self.experiment):
+            self._excuses_queues = True
+            self._excuses_queues = all(self._compare(state).verdict is not Verdict.WRONG for state in self._snapshots)
         return replace(self.verdict(), recovery=self._chances())
 
     def verdict(self) -> ExperimentOutcome:
         """Compare the run with the oracle as it is now."""
         outcomes = [self._compare(snapshot) for snapshot in self._snapshots]
-        for outcome in outcomes:
-            if outcome.verdict is not Verdict.WRONG:
-                return outcome
+        excused = [outcome for outcome in outcomes if outcome.verdict is not Verdict.WRONG]
+        if excused:
+            return min(excused, key=lambda outcome: len(outcome.guesses))
         # Advancing the clock also starts work that is unrelated to the fault, so report the smallest difference.
         return min(reversed(outcomes), key=lambda outcome: len(outcome.difference.changes) if outcome.difference else 0)
 
@@ -166,20 +167,28 @@ class Examination:
         if not run.was_injected:
             return replace(self._blank, failure=run.untested_reason or "")
         checker = self.oracle.checker(self._runner, self.experiment, snapshot.recovery, snapshot.clock_shift)
-        actions, difference, tolerated = checker.compare(snapshot.observation)
-        outcome = replace(self._blank, actions=actions, tolerated=tolerated, duration=now() - self._started_at)
+        if self._excuses_queues:
+            checker = replace(checker, queues=self.oracle.queues(self._runner, self.experiment))
+        actions, difference, excuses = checker.compare(snapshot.observation)
         verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
+        duration = now() - self._started_at
+        outcome = replace(self._blank, verdict=verdict, actions=actions, excuses=excuses, duration=duration)
         if difference or snapshot.failed_check:
             # Only wrong outcomes keep their events, because the captured bytes use a lot of memory.
             wrong = replace(outcome, difference=difference, failure=snapshot.failed_check or "", events=run.events)
             wrong = explain(wrong, self.oracle.fault_free(self._runner, self.experiment))
-            wrong = replace(wrong, severity=severity_of(wrong))
-            if wrong.failure or not self._runner.scenario.accepts(wrong.cause.id, wrong.severity):
-                return replace(wrong, verdict=Verdict.KNOWN if self._is_known(wrong) else Verdict.WRONG)
-            verdict = Verdict.ACCEPTED
+            queues = self.oracle.queues(self._runner, self.experiment)
+            judged = self._known.judge(
+                replace(wrong, verdict=Verdict.WRONG, severity=severity_of(wrong), queues=queues)
+            )
+            if judged.verdict in (Verdict.WRONG, Verdict.KNOWN):
+                return judged
+            outcome = replace(outcome, verdict=judged.verdict, excuses=judged.excuses)
+        elif outcome.guesses:
+            outcome = self._known.judge(outcome)
         if run.untested_reason:
-            return replace(outcome, failure=run.untested_reason)
-        return replace(outcome, verdict=verdict)
+            return replace(outcome, verdict=Verdict.NOT_TESTED, failure=run.untested_reason)
+        return outcome
 
     async def _run(self, *, is_replay: bool = False) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""

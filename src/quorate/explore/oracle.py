@@ -15,8 +15,8 @@ from quorate.explore.experiment import Experiment
 from quorate.explore.footprints import union
 from quorate.explore.runner import Recording, Runner
 from quorate.explore.verdict.anomalies import FaultFree
-from quorate.explore.verdict.comparison import Checker
-from quorate.explore.verdict.noise import Noise
+from quorate.explore.verdict.comparison import Checker, changes_between
+from quorate.explore.verdict.noise import Noise, is_named
 from quorate.explore.workload import Later, Point, Schedule, Step, Task, effects_of
 
 
@@ -124,6 +124,29 @@ class Oracle:
             deletions=self.case.profile.deletions,
             unix_time=runner.deployment.application.real_time(),
         )
+
+    def queues(self, runner: Runner, experiment: Experiment) -> frozenset[str]:
+        """Return the resources that idle workers poll, and the tables whose foreign keys lead there.
+
+        There are none unless the background work also changes other data, because a worker may poll the user's own
+        table.
+        """
+        runs = self._recordings[runner, experiment.schedule][-1:]
+        if not runs or not self.case.profile.background_apps:
+            return frozenset()
+        traffic, run = runner.deployment.traffic, runs[0]
+        polled = {
+            name for app in self.case.profile.background_apps for poll in traffic.polls(app) for name in poll.names
+        }
+        polled |= {key.child for key in traffic.catalog.foreign_keys if key.parent in polled}
+        entries = list(self.noise.apply([*self._seeds[runner], *run.observation.data]))
+        queues = {entry.resource for entry in entries if is_named(entry.resource, polled) and not entry.kind.is_message}
+        changed = {
+            change.entry.resource for change in changes_between(self.noise, self._seeds[runner], run.observation.data)
+        }
+        worked_on = {name for step in run.workload.effects if not step.in_request for name in step.point.names}
+        has_other_work = any(is_named(resource, worked_on) for resource in changed - queues)
+        return frozenset(queues if has_other_work else ())
 
     def _later_reads(self, runner: Runner, schedule: Schedule) -> Sequence[ActionResult]:
         readers = self.case.profile.cached_readers

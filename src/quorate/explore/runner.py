@@ -382,5 +382,7 @@ class Runner:
         """Return the result of an action, after repeating it if the scenario says that its callers do so."""
         for _ in range(_RETRIES):
             if self.scenario.retries(route_of(result.name)) and has_failed(result):
-                result = (await self.latest_run.act(result.name)).result._replace(is_response_ordered=False)
+                error = result.response if result.status >= 500 else result.retried_error
+                again = await self.latest_run.act(result.name)
+                result = again.result._replace(is_response_ordered=False, retried_error=error)
         return result

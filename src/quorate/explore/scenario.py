@@ -65,7 +65,7 @@ traffic = "pytest tests/api"  # any command that sends HTTP requests to $WEB; or
 # quiet = 1.5  # the longest sleep of the apps during their work, in seconds (default: measured)
 # timeout = 120  # the seconds that a start or a command may take
 # ignore = ["audit_log", "jobs.attempts"]  # tables, columns and keys that are not compared
-# accept = []  # harmless differences; each finding prints its line
+# accept = []  # harmless differences; each finding and each doubt prints its line
 # outside = ["*:9200"]  # other servers that the apps may use; their data is neither restored nor compared
 
 # The search starts, kills and restarts these. A command containing $PORT is a web app: $WEB is the URL of `web`.
@@ -154,8 +154,8 @@ class Scenario:
     quiet: float | None
     timeout: float
     ignore: Sequence[str]
-    accept: Sequence[tuple[str, int]]
-    """The id of each harmless finding's cause, and its rank."""
+    accept: Sequence[str]
+    """The lines of the harmless findings and doubts: see ``known_findings``."""
     outside: Sequence[tuple[str, int]]
     """A shell pattern for the host, and the port, of each further server that the apps may use."""
     outside_sockets: Sequence[str]
@@ -175,10 +175,6 @@ class Scenario:
 
     def skips(self, route: str) -> bool:
         return _matches(route, self.skip)
-
-    def accepts(self, cause: str, rank: int) -> bool:
-        """Return whether a wrong outcome belongs to an accepted finding, and is no worse than that was."""
-        return any(cause == known and rank >= accepted_rank for known, accepted_rank in self.accept)
 
     def retries(self, name: str) -> bool:
         """Return whether the caller of an action or a route repeats it after a failure."""
@@ -361,14 +357,12 @@ def _is_port(text: str) -> bool:
     return text.isascii() and text.isdigit() and 0 < int(text[:6]) < 1 << 16
 
 
-def _accepted(top: _Table) -> list[tuple[str, int]]:
-    accepted = []
+def _accepted(top: _Table) -> Sequence[str]:
     for line in top.texts("accept"):
-        found = re.fullmatch(r"rank ([1-4]) .*#([0-9a-f]{6})", line)
-        if found is None:
-            raise top.error("accept", 'the line that a finding prints, such as "rank 2 at INSERT logs #5f0c1e"', line)
-        accepted.append((found[2], int(found[1])))
-    return accepted
+        if not re.fullmatch(r"rank [1-4] .*#[0-9a-f]{6}( \| .+)?|doubt \| \w+ \| .+", line):
+            expected = 'a line that the report prints, such as "rank 2 at INSERT logs #5f0c1e | extra logs"'
+            raise top.error("accept", expected, line)
+    return top.texts("accept")
 
 
 def _outside(top: _Table) -> list[tuple[str, int]]:

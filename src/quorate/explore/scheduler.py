@@ -15,6 +15,7 @@ from quorate.explore.application.idle import now
 from quorate.explore.events import Cleared, Confirmed, Progressed, SearchEvent, Suspected
 from quorate.explore.examination import RUN_ERRORS, Examination, untried
 from quorate.explore.experiment import Experiment
+from quorate.explore.known_findings import Known
 from quorate.explore.oracle import Oracle
 from quorate.explore.runner import Runner
 from quorate.explore.selection import Selection
@@ -34,8 +35,7 @@ class Limits(NamedTuple):
     """The monotonic time after which no experiment begins."""
     selection: Selection
     command: str
-    is_known: Callable[[ExperimentOutcome], bool]
-    """Tells whether the baseline file accepts a wrong outcome."""
+    known: Known
     processors: int
     """The number of runners that can compute at the same time."""
 
@@ -262,7 +262,7 @@ class Scheduler:
         if tested is not None and tested in self._shown_properties and not runner.settings.real_restarts:
             self._add_equivalent(entry)
             return
-        examination = Examination(runner, entry.oracle, entry.experiment, self._limits.command, self._limits.is_known)
+        examination = Examination(runner, entry.oracle, entry.experiment, self._limits.command, self._limits.known)
         outcome = await examination.attempt()
         if outcome.verdict is Verdict.PASSED and all(action.succeeded for action in outcome.actions):
             self._shown_properties.add(tested)
@@ -309,6 +309,8 @@ class Scheduler:
     def _add_similar(self, examination: Examination, confirmed: ExperimentOutcome) -> None:
         outcome = examination.verdict()
         # The confirmation may have shown another cause or a milder result. That holds for this outcome too.
+        if outcome.symptom != confirmed.symptom:
+            outcome = replace(outcome, difference=confirmed.difference, queues=confirmed.queues)
         self._result.add(replace(outcome, cause=confirmed.cause, severity=max(outcome.severity, confirmed.severity)))
         self._report()
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from quorate.common import internal_errors
 from quorate.errors import QuorateError, UsageError
-from quorate.explore import coverage, known_findings, plan, waits
+from quorate.explore import coverage, plan, waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.application.idle import now
@@ -24,6 +24,7 @@ from quorate.explore.application.interface import Application
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.case import Case, LateWorkError, Profile
 from quorate.explore.events import SearchEvent, StageStarted
+from quorate.explore.known_findings import Known
 from quorate.explore.language import tr
 from quorate.explore.learn import idle_work, restarts, survey, timers
 from quorate.explore.oracle import Oracle
@@ -173,8 +174,8 @@ class Search:
         if options.selection.shard_count > 1:
             self.result.limits.append(tr("The other {count} shards.", count=options.selection.shard_count - 1))
         deadline = self._started_at + options.budget
-        is_known = partial(known_findings.has, options.known)
-        return Limits(deadline, options.selection, options.command, is_known, options.first_runners)
+        known = Known(self._scenario.accept, options.known)
+        return Limits(deadline, options.selection, options.command, known, options.first_runners)
 
     @asynccontextmanager
     async def _within_budget(self) -> AsyncIterator[None]:

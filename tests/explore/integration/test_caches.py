@@ -70,3 +70,25 @@ def test_a_page_cache_that_has_the_host_in_its_key_and_says_what_it_has_cached(t
     (tmp_path / "redis_stale_cache.py").write_text(PAGES)
     findings = findings_of(tmp_path / "redis_stale_cache.toml", "--jobs=1")
     assert findings == ["slow_reader, rank 2, redis_stale_cache.py:10"]
+
+
+PAYMENT = """
+import os, redis
+from _shared import database, serve
+keys = redis.from_url(os.environ["REDIS_URL"])
+def add():
+    if not keys.get("key:1"):
+        with database() as db:
+            (price,) = db.execute("SELECT price FROM items").fetchone()
+        keys.pipeline().rpush("payments", price).set("key:1", price, ex=86400).execute()
+serve(add)
+"""
+
+
+@pytest.mark.soak
+def test_the_work_behind_an_idempotency_key_is_no_cache(tmp_path: Path) -> None:
+    shutil.copy(ROOT / "examples/recipes/_shared.py", tmp_path)
+    (tmp_path / "cart.py").write_text(PAYMENT)
+    reprice = """actions.reprice = 'psql -c "UPDATE items SET price = 20"'"""
+    (tmp_path / "explore.toml").write_text(SCENARIO.replace("races = false", "") + reprice)
+    assert "payments" in explore(tmp_path / "explore.toml", 1, "--jobs=1").partition("FINDING 1")[2].splitlines()[0]

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
+from tests.explore.support.scenarios import EXPECTED_FINDINGS, doubts_of, findings_of
 from tests.support.databases import MariaDB
 from tests.support.processes import PACKAGES, ROOT
 
@@ -43,8 +43,10 @@ def test_the_findings_are_those_of_the_table(tmp_path: Path, group: str, name: s
         subprocess.run([*install, "django-cacheops==7.2", "funcy==2.1"], check=True)
     if name == "spring_shop/explore":
         subprocess.run(["mvn", "-q", "-DskipTests", "package"], cwd=scenario.parent, check=True)
-    assert findings_of(scenario, "--jobs=1", FIXED="0", PYTHONPATH=packages) == EXPECTED_FINDINGS[group][name]
+    findings = findings_of(scenario, "--jobs=1", FIXED="0", PYTHONPATH=packages)
+    doubts = []
     if name == "spring_shop/explore":  # Its twin still has Spring's empty response after a failed write.
         assert [row.partition(",")[0] for row in findings_of(scenario, "--jobs=1", FIXED="1")] == ["empty_success"]
     else:
-        explore(scenario, 0, "--jobs=1", FIXED="1", PYTHONPATH=packages)
+        doubts = doubts_of(scenario, "--jobs=1", FIXED="1", PYTHONPATH=packages)
+    assert (findings, doubts) == (EXPECTED_FINDINGS[group][name], EXPECTED_FINDINGS["doubts"].get(name, []))

@@ -6,6 +6,7 @@ from uuid import UUID
 from quorate.explore.data import ActionResult, DataEntry, EntryKind, Observation
 from quorate.explore.verdict.comparison import Checker
 from quorate.explore.verdict.noise import Noise, Writes
+from quorate.explore.verdict.tolerances import Tolerance
 
 A, B, C, D = (str(UUID(int=number)) for number in range(4))
 
@@ -45,3 +46,9 @@ def trained(
 def signature(checker: Checker, observation: Observation) -> str | None:
     difference = checker.compare(observation).difference
     return difference.signature if difference else None
+
+
+def excuses(checker: Checker, observation: Observation) -> list[Tolerance] | None:
+    """Return the tolerances that a run needs, or None if it is wrong."""
+    comparison = checker.compare(observation)
+    return None if comparison.difference else [excuse.tolerance for excuse in comparison.excuses]

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import tempfile
 import tomllib
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import cache
 from pathlib import Path
 
@@ -71,14 +71,16 @@ def replay(kind: ExperimentKind, request: str, *, competitor: str = "", schedule
     return f"--replay={Experiment(schedule, kind, step, competitor).id}"
 
 
-def explore(scenario: Path, status: int, *options: str, system: Sequence[str] = (), **variables: str) -> str:
+def explore(
+    scenario: Path, status: int | Collection[int], *options: str, system: Sequence[str] = (), **variables: str
+) -> str:
     """Return the output of a search that must exit with ``status``. ``system`` is a prefix from ``systems``."""
     command = [*system, *EXPLORE, str(scenario), *options]
     done = subprocess.run(
         command, env=environment(**variables), stdin=subprocess.DEVNULL, capture_output=True, text=True
     )
     output = done.stderr + done.stdout
-    assert done.returncode == status, output
+    assert done.returncode in ([status] if isinstance(status, int) else status), output
     assert "Traceback" not in done.stderr, output
     return output
 
@@ -105,3 +107,14 @@ def findings_of(scenario: Path, *options: str, **variables: str) -> list[str]:
         location = finding["location"] or {"path": "", "line": 0}
         rows.append(f"{finding['anomaly']}, rank {finding['rank']}, {Path(location['path']).name}:{location['line']}")
     return sorted(rows)
+
+
+def doubts_of(scenario: Path, *options: str, **variables: str) -> list[str]:
+    """Search a correct program completely, and return the lines that would accept its doubts."""
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder, "report.json")
+        output = explore(scenario, (0, 3), f"--json={path}", *options, **variables)
+        report = json.loads(path.read_text())
+    print(output)  # noqa: T201
+    assert report["complete"], output
+    return sorted(line for doubt in report["doubts"] for line in doubt["accept"])

@@ -3,10 +3,11 @@
 from dataclasses import replace
 
 import pytest
-from tests.explore.support.observations import A, B, C, D, key, row, run, signature, trained
+from tests.explore.support.observations import A, B, C, D, excuses, key, row, run, signature, trained
 
 from quorate.explore.data import ActionResult, DataEntry, EntryKind, Observation
 from quorate.explore.services.messages import call, mail
+from quorate.explore.verdict.tolerances import Tolerance
 
 NEW, PAID, MAIL = row("orders", id=1, paid=0), row("orders", id=1, paid=1), call("POST", "/mail", A, b"to=ann")
 
@@ -154,19 +155,18 @@ def test_two_callers_must_not_get_the_same_generated_id() -> None:
 def test_a_race_may_repeat_only_an_idempotent_call(message: DataEntry, in_race: str | None) -> None:
     checker, twice = trained([], [run("pay", message)]), run("pay", message, message)
     assert signature(checker, twice) is None
-    assert [tolerated.location for tolerated in checker.compare(twice).tolerated] == [message.resource]
+    assert excuses(checker, twice) == [Tolerance.REPEATED_CALL if in_race else Tolerance.REPEATED_MESSAGE]
     assert signature(replace(checker, is_race=True), twice) == in_race
 
 
 CART = key("cart", ttl=60, value=1)
 
 
-def test_a_cache_in_front_of_a_database_may_drop_a_key() -> None:
-    assert signature(trained([NEW], [run("pay", PAID, CART)], is_race=True), run("pay", PAID)) is None
-
-
-def test_a_cache_may_drop_a_key_after_the_last_row_is_deleted() -> None:
-    assert signature(trained([NEW], [run("delete", CART)], is_race=True), run("delete")) is None
+def test_only_a_learned_cache_may_drop_a_key() -> None:
+    checker = trained([NEW], [run("pay", PAID, CART)], is_race=True)
+    assert signature(checker, run("pay", PAID)) == "missing cart"
+    checker.noise.caches.add("cart")
+    assert excuses(checker, run("pay", PAID)) == [Tolerance.CACHE]
 
 
 @pytest.mark.parametrize(

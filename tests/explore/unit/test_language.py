@@ -20,6 +20,7 @@ from quorate.explore.reports.layout import wrapped
 from quorate.explore.verdict.advice import ADVICE
 from quorate.explore.verdict.causes import Anomaly, Role
 from quorate.explore.verdict.findings import Severity, Verdict
+from quorate.explore.verdict.tolerances import Tolerance
 from quorate.explore.workload import Later, Point, Step
 from quorate.runtime.process.faketime import MISSING
 
@@ -42,10 +43,11 @@ def templates() -> Iterator[str]:
         text for _, text in re.findall(r"""\btr\((["'])(.+?)\1""", (PACKAGE / "reports/report.html").read_text())
     )
     yield from (member.value for enum in (Anomaly, Role, Verdict, ChangeKind, EntryKind) for member in enum)
+    yield from (tolerance.reason for tolerance in Tolerance)
     yield from (severity.label for severity in Severity)
     yield from (text for advice in ADVICE.values() for text in (advice.general, *advice.idioms.values()) if text)
     yield from (text for kind in kinds() for text in (kind.label, kind.injection.label))
-    yield from (noun + plural for noun in ("finding", "race", "fault", "experiment") for plural in ("", "s"))
+    yield from (noun + plural for noun in ("finding", "race", "fault", "experiment", "doubt") for plural in ("", "s"))
     yield from (FIXED_CLOCK, MISSING, PAUSE.label, PAUSE_COMMIT.label, "response paused", "resumed")
 
 

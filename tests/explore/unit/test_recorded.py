@@ -135,8 +135,9 @@ def lost_update(column: str, *names: str) -> ExperimentOutcome:
 
 def test_a_baseline_accepts_no_other_damage() -> None:
     known = known_findings.lines_of(lost_update("views", "PUT /a #1", "PUT /b"))
-    assert known_findings.has(known, lost_update("views", "PUT /b", "PUT /a #2"))
-    assert not known_findings.has(known, lost_update("money", "PUT /a #1", "PUT /b"))
+    judge = known_findings.Known(baseline=known).judge
+    assert judge(lost_update("views", "PUT /b", "PUT /a #2")).verdict is Verdict.KNOWN
+    assert judge(lost_update("money", "PUT /a #1", "PUT /b")).verdict is Verdict.WRONG
 
 
 def test_a_finding_shows_its_worst_outcome_whatever_the_order() -> None:

@@ -12,6 +12,7 @@ from tests.support.processes import ROOT
 
 from quorate.cli.commands.explore import exit_status
 from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.known_findings import Known, lines_of
 from quorate.explore.language import LANGUAGE
 from quorate.explore.reports import html, json_report, junit, sarif, text
 from quorate.explore.reports.diagram import diagram_of
@@ -20,6 +21,7 @@ from quorate.explore.stacks.frames import CallSite, Frame, Framework
 from quorate.explore.verdict.advice import fix_for
 from quorate.explore.verdict.causes import Anomaly, Cause, Operation, Role
 from quorate.explore.verdict.findings import Event, ExperimentOutcome, Finding, Result, Severity, Verdict
+from quorate.explore.verdict.tolerances import Excuse, Tolerance
 from quorate.explore.workload import Point
 from quorate.faults.request import Request
 
@@ -54,8 +56,8 @@ def wrong(*changes: Change) -> ExperimentOutcome:
 
 def test_outcomes_are_grouped_by_their_cause_and_the_worst_is_shown() -> None:
     result = Result("shop")
-    mild, other = replace(wrong(LOGGED), severity=Severity.NOT_ATOMIC), other_cause("ffffff")
-    outcomes = [mild, replace(mild, cause=other), wrong(STALE), wrong(UNSENT)]
+    mild, other = replace(wrong(STALE), severity=Severity.NOT_ATOMIC), other_cause("ffffff")
+    outcomes = [mild, replace(mild, cause=other), wrong(STALE, UNSENT), wrong(UNSENT)]
     for outcome in outcomes:
         result.add(outcome)
     assert [found.outcomes for found in result.findings] == [[outcomes[2], mild, outcomes[3]], [outcomes[1]]]
@@ -124,7 +126,7 @@ def test_the_reports() -> None:
     assert report.endswith("shop: incomplete: 1 finding from 0 races and 2 faults in 0 s, 1 not tested")
     assert report.replace("\n", "").isprintable()
     assert tomllib.loads("\n".join(text.acceptance(result.findings[0]))) == {
-        "accept": ["rank 1 at UPDATE orders #0a1b2c"]
+        "accept": ["rank 1 at UPDATE orders #0a1b2c | stale orders.paid"]
     }
 
     (suite,) = ElementTree.fromstring(junit.render([result]))
@@ -236,3 +238,73 @@ def test_each_field_of_the_json_is_documented() -> None:
     names = [*report, *report["counts"], *finding, *change, *finding["outcome"], *finding["steps"][0]]
     names += [*finding["location"], *(anomaly.name.lower() for anomaly in Anomaly)]
     assert [name for name in names if f"`{name}`" not in page] == []
+
+
+DOUBTFUL = ExperimentOutcome(
+    "refusal", "web: COMMIT", Verdict.DOUBTFUL, excuses=[Excuse(Tolerance.QUEUE, LOGGED)], replay="explore --replay 1f"
+)
+DOUBT_LINE = "doubt | queue | extra errors"
+
+
+def test_equal_doubts_are_one_in_every_report() -> None:
+    result = Result("shop", [DOUBTFUL, replace(DOUBTFUL, fault="lost response")])
+    assert exit_status(result, allows_partial=True) == 3
+    closing = text.closing(result)
+    assert closing.count("DOUBT") == 1
+    assert all(part in closing for part in ("extra row errors", "--replay 1f", f'accept = ["{DOUBT_LINE}"]'))
+    assert closing.endswith(", 1 doubt")
+    report = json.loads(json_report.render(result))
+    assert (report["complete"], report["gaps"], report["findings"]) == (True, [], [])
+    assert [(doubt["accept"], len(doubt["others"])) for doubt in report["doubts"]] == [([DOUBT_LINE], 1)]
+    (note,) = json.loads(sarif.render(result))["runs"][0]["results"]
+    assert (note["ruleId"], note["level"]) == ("doubt/queue", "note")
+    assert len(ElementTree.fromstring(junit.render([result])).findall(".//error[@type='doubt']")) == 1
+    context = Context()
+    context.run(LANGUAGE.set, "zh")
+    assert "疑点 1：空闲 worker" in context.run(html.render, [result])
+
+
+@pytest.mark.parametrize(
+    ("known", "verdict"),
+    [
+        (Known(accepted=[DOUBT_LINE]), Verdict.ACCEPTED),
+        (Known(baseline=[DOUBT_LINE]), Verdict.KNOWN),
+        (Known(accepted=["doubt | queue | extra orders", "doubt | session | extra errors"]), Verdict.DOUBTFUL),
+    ],
+)
+def test_only_its_own_line_settles_a_doubt(known: Known, verdict: Verdict) -> None:
+    assert known.judge(DOUBTFUL).verdict is verdict
+
+
+def test_an_accepted_finding_covers_no_other_damage_and_no_guess() -> None:
+    judge = Known(text.accept_lines(Finding(1, wrong(UNSENT)))).judge
+    assert judge(wrong(UNSENT)).verdict is Verdict.ACCEPTED
+    assert judge(wrong(UNSENT, STALE)).verdict is Verdict.WRONG
+    assert judge(replace(wrong(UNSENT), failure="the check has failed")).verdict is Verdict.WRONG
+    assert judge(replace(wrong(UNSENT), excuses=DOUBTFUL.excuses)).verdict is Verdict.DOUBTFUL
+
+
+def test_further_damage_is_a_finding_of_its_own() -> None:
+    result = Result("shop")
+    for outcome in (wrong(UNSENT), wrong(UNSENT, STALE)):
+        result.add(outcome)
+    assert [found.outcome.damaged for found in result.findings] == [{"events"}, {"events", "orders"}]
+
+
+def test_the_routes_that_meet_one_deletion_share_a_finding() -> None:
+    result = Result("shop")
+    for route, table in ("a", "users"), ("b", "users"), ("c", "teams"):
+        operation = Operation(Point("web", "postgres", "DELETE", table), Request("DELETE", {}))
+        deletion = Event("web", "postgres", "DELETE", request="B", operation=operation, role=Role.DELETE)
+        result.add(replace(wrong(), cause=other_cause(route)._replace(anomaly=Anomaly.DELETED_ROW), events=[deletion]))
+    assert [len(found.outcomes) for found in result.findings] == [2, 1]
+
+
+def test_outdated_lines_get_replacements_that_match() -> None:
+    old_accept = "rank 1 at UPDATE orders #0a1b2c"
+    (old_known,) = lines_of(replace(wrong(STALE), severity=Severity.WRONG_DATA))
+    finding = Finding(1, Known([old_accept], [old_known]).judge(wrong(STALE)))
+    assert f'"{old_accept}" no longer matches' in text.finding(finding)
+    new = text.replacements(finding)
+    assert Known(accepted=new[old_accept]).judge(wrong(STALE)).verdict is Verdict.ACCEPTED
+    assert Known(baseline=new[old_known]).judge(wrong(STALE)).verdict is Verdict.KNOWN

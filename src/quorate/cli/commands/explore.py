@@ -1,6 +1,7 @@
 """``quorate explore``: searches an application for consistency bugs (docs/testing/explore.md).
 
-The exit status is 1 for a finding, 2 for a mistake in the options or the scenario, and 3 for an incomplete search.
+The exit status is 1 for a finding, 2 for a mistake in the options or the scenario, and 3 for a doubt or an
+incomplete search.
 """
 
 import argparse
@@ -40,7 +41,7 @@ from quorate.explore.selection import Selection
 from quorate.explore.verdict.findings import Result, Verdict
 from quorate.runtime.process import syscalls
 
-_INCOMPLETE: Final = 3
+_UNSETTLED: Final = 3
 _NOISY_LOGGERS: Final = ("mail.log", "quorate.faults.forwarder")
 """The loggers that warn about each login, and about each connection to a process that the search has killed."""
 _WITHOUT_PROCFS: Final = (
@@ -184,11 +185,13 @@ def _search(
     if was_interrupted:
         return interrupts.INTERRUPTED
     if arguments.update_baseline:
-        wrong = search.result.having(Verdict.WRONG)
-        lines = {search.secrets.mask(line) for outcome in wrong for line in known_findings.lines_of(outcome)}
+        wrong, doubtful = search.result.having(Verdict.WRONG), search.result.having(Verdict.DOUBTFUL)
+        lines = known_findings.doubt_lines(guess for outcome in [*wrong, *doubtful] for guess in outcome.guesses)
+        lines = set(map(search.secrets.mask, lines.union(*map(known_findings.lines_of, wrong))))
         known_findings.add(Path(arguments.baseline), lines - options.known)
         report(f"added {len(lines - options.known)} lines to {arguments.baseline}")
-        result = replace(result, findings=[])
+        others = [outcome for outcome in result.outcomes if outcome.verdict is not Verdict.DOUBTFUL]
+        result = replace(result, findings=[], outcomes=others)
     return exit_status(result, allows_partial=arguments.allow_partial)
 
 
@@ -227,12 +230,12 @@ def exit_status(result: Result, *, allows_partial: bool) -> int:
     """Return the exit status for a result.
 
     With ``allows_partial``, the experiments that were skipped for lack of time do not count. Any other gap in the
-    search still does.
+    search still does, and so does a doubt.
     """
     if result.findings:
         return 1
     within_budget = replace(result, untried=0) if allows_partial else result
-    return 0 if within_budget.is_complete else _INCOMPLETE
+    return 0 if within_budget.is_complete and not result.doubts else _UNSETTLED
 
 
 async def _run_until_signal(search: Search) -> bool:

@@ -12,22 +12,23 @@ from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.oracle import Oracle
 from quorate.explore.runner import Recording, Runner
 from quorate.explore.verdict.noise import Noise, key_family
-from quorate.explore.workload import Workload
+from quorate.explore.workload import Workload, effects_of
 
 
 async def learn(runner: Runner, oracle: Oracle, alone: Recording) -> None:
-    """Check whether an action only fills a cache. If so, tell the oracle's noise and the profile of its case.
+    """Check whether an action fills a cache. If so, tell the oracle's noise and the profile of its case.
 
-    That is so if the action writes only to Redis, and if its repetition gets the same response with fewer queries. The
-    cache consists of the keys that the repetition does not write, so it includes no counter and no shopping cart.
+    That is so if its repetition gets the same response with fewer queries, and omits no write but those of the cache.
+    The cache consists of the keys that the repetition does not write, so it includes no counter and no shopping cart.
     """
     workload, noise, case = alone.workload, oracle.noise, oracle.case
-    writes_only_keys = {step.point.service for step in workload.effects} == {"redis"}
-    if not writes_only_keys or not _query_count(workload) or not all(step.in_request for step in workload.steps):
+    writes_keys = any(step.point.service == "redis" for step in workload.effects)
+    if not writes_keys or not _query_count(workload) or not all(step.in_request for step in workload.steps):
         return
     (action,) = workload.schedule
     miss, hit = await runner.record((action, action))
-    if _query_count(hit.workload) >= _query_count(miss.workload):
+    omitted = effects_of(miss.workload.steps) - effects_of(hit.workload.steps)
+    if _query_count(hit.workload) >= _query_count(miss.workload) or any(point.service != "redis" for point in omitted):
         return
     first, again = hit.observation.actions
     if first.is_safe and first.status == again.status:  # A field such as "cached" may tell a hit from a miss.
@@ -39,6 +40,11 @@ async def learn(runner: Runner, oracle: Oracle, alone: Recording) -> None:
     changed_again = set(map(key_family, _changed_keys(noise, miss.observation.data, hit.observation.data)))
     written_again = tuple(name for step in hit.workload.steps if step.footprint.writes for name in step.point.names)
     cache = {name for name in set(map(key_family, filled)) - changed_again if not name.lower().endswith(written_again)}
+    read_again = tuple(name for step in hit.workload.steps for name in step.point.names)
+    # A request with an idempotency key also omits its real work, whose keys the repetition does not read. Only a safe
+    # method promises that it has no such work (RFC 9110, section 9.2.1).
+    if not first.is_safe and not all(name.lower().endswith(read_again) for name in cache):
+        return
     if cache:
         noise.caches |= cache
         has_random_names = filled != _changed_keys(noise, runner.seed, alone.observation.data)

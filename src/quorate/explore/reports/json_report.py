@@ -4,10 +4,11 @@ import json
 from typing import Final
 
 from quorate.explore.data import Change, ChangeKind
+from quorate.explore.language import tr
 from quorate.explore.reports import text
 from quorate.explore.stacks.frames import Frame
 from quorate.explore.verdict.advice import fix_for
-from quorate.explore.verdict.findings import Event, ExperimentOutcome, Finding, Result, Verdict
+from quorate.explore.verdict.findings import Doubt, Event, ExperimentOutcome, Finding, Result, Verdict
 
 _VERSION: Final = 1
 
@@ -24,6 +25,7 @@ def render(result: Result) -> str:
         "counts": {verdict.name.lower(): len(result.having(verdict)) for verdict in Verdict},
         "untried": result.untried,
         "findings": [_finding(finding) for finding in result.findings],
+        "doubts": [_doubt(number, doubt) for number, doubt in enumerate(result.doubts, 1)],
         "outcomes": [_outcome(outcome) for outcome in result.outcomes],
         "gaps": result.gaps,
         "limits": result.limits,
@@ -44,11 +46,24 @@ def _finding(finding: Finding) -> dict[str, object]:
         "fix": fix_for(outcome),
         "recovery": outcome.recovery,
         "accept": text.accept_lines(finding),
+        "replacements": text.replacements(finding),
         "routes": text.damage_by_route(finding),
         "changes": [_change(change) for change in outcome.difference.changes] if outcome.difference else [],
         "steps": [_step(event) for event in outcome.events],
         "outcome": _outcome(outcome),
         "others": [_outcome(other) for other in finding.others],
+    }
+
+
+def _doubt(number: int, doubt: Doubt) -> dict[str, object]:
+    return {
+        "number": number,
+        "tolerance": doubt.tolerance.name.lower(),
+        "title": tr(doubt.tolerance.reason),
+        "accept": text.doubt_accept_lines(doubt),
+        "changes": [_change(change) for change in doubt.changes],
+        "outcome": _outcome(doubt.outcomes[0]),
+        "others": [_outcome(other) for other in doubt.outcomes[1:]],
     }
 
 

@@ -1,10 +1,11 @@
-"""The report for CI servers: JUnit XML, with one failure for each finding and one case for each other outcome."""
+"""The report for CI servers: JUnit XML, with one failure for each finding, and an error for each doubt."""
 
 import re
 from collections.abc import Sequence
 from typing import Final
 from xml.etree.ElementTree import Element, SubElement, tostring
 
+from quorate.explore.language import tr
 from quorate.explore.reports import text
 from quorate.explore.verdict.findings import Result, Verdict
 
@@ -32,8 +33,11 @@ def _suite(result: Result) -> Element:
     for found in result.findings:
         case = add_case(str(found.outcome), sum(outcome.duration for outcome in found.outcomes))
         SubElement(case, "failure", message=text.title(found)).text = text.finding(found)
+    for number, doubt in enumerate(result.doubts, 1):
+        case = add_case(f"{doubt.tolerance.name.lower()}: {doubt.outcomes[0]}", doubt.outcomes[0].duration)
+        SubElement(case, "error", type="doubt", message=tr(doubt.tolerance.reason)).text = text.doubt(number, doubt)
     for outcome in result.outcomes:
-        if outcome.verdict is Verdict.WRONG:
+        if outcome.verdict in (Verdict.WRONG, Verdict.DOUBTFUL):
             continue
         case = add_case(str(outcome), outcome.duration)
         if outcome.verdict is Verdict.UNDECIDED:

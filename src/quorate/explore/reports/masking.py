@@ -44,7 +44,7 @@ class _Masker:
             case ActionResult(response=DataEntry() as response):
                 # Keep only the status. Masking every body would be slow, and a finding's steps already show them.
                 status = replace(response, fields={"status": str(value.status)})
-                return self._container(value._replace(response=status))
+                return self._container(value._replace(response=status, retried_error=None))
             case ExperimentOutcome():
                 return self._dataclass(value, events=(), replay=mask_credentials(value.replay))
             case Suspected():

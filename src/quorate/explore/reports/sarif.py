@@ -9,7 +9,8 @@ from quorate.explore.application.sqlite_files import project_root
 from quorate.explore.language import tr
 from quorate.explore.reports import text
 from quorate.explore.verdict.advice import fix_for
-from quorate.explore.verdict.findings import Finding, Result, Severity
+from quorate.explore.verdict.findings import Doubt, Finding, Result, Severity
+from quorate.explore.verdict.tolerances import Tolerance
 
 
 def render(result: Result) -> str:
@@ -17,11 +18,17 @@ def render(result: Result) -> str:
     scenario_path = scenario.relative_to(project_root(scenario.parent)).as_posix()
     anomalies = dict.fromkeys(found.outcome.cause.anomaly for found in result.findings)
     rules = [{"id": anomaly.name.lower(), "shortDescription": {"text": tr(anomaly.value)}} for anomaly in anomalies]
-    notice = {"level": "note" if result.is_complete else "warning", "message": _message(text.summary(result))}
+    guesses = dict.fromkeys(doubt.tolerance for doubt in result.doubts)
+    rules += [{"id": _rule_of(guess), "shortDescription": {"text": tr(guess.reason)}} for guess in guesses]
+    doubts = [_doubt(number, doubt, scenario_path) for number, doubt in enumerate(result.doubts, 1)]
+    notice = {
+        "level": "note" if result.is_complete and not doubts else "warning",
+        "message": _message(text.summary(result)),
+    }
     run = {
         "tool": {"driver": {"name": "quorate explore", "version": __version__, "rules": rules}},
         "invocations": [{"executionSuccessful": not result.error, "toolExecutionNotifications": [notice]}],
-        "results": [_result(found, scenario_path) for found in result.findings],
+        "results": [_result(found, scenario_path) for found in result.findings] + doubts,
     }
     return json.dumps({"version": "2.1.0", "runs": [run]}, indent=2) + "\n"
 
@@ -42,8 +49,25 @@ def _result(found: Finding, scenario_path: str) -> dict[str, object]:
             for mark in marks
             for frame in mark.frames[:1]
         ],
-        "partialFingerprints": {"quorateCause/v1": outcome.cause.id},
+        "partialFingerprints": {
+            "quorateCause/v1": outcome.cause.id,
+            "quorateDamage/v1": ", ".join(sorted(outcome.damaged)) or "responses",
+        },
     }
+
+
+def _doubt(number: int, doubt: Doubt, scenario_path: str) -> dict[str, object]:
+    return {
+        "ruleId": _rule_of(doubt.tolerance),
+        "level": "note",
+        "message": _message(text.doubt(number, doubt)),
+        "locations": [_location(scenario_path, 1)],
+        "partialFingerprints": {"quorateDoubt/v1": text.doubt_accept_lines(doubt)[0]},
+    }
+
+
+def _rule_of(guess: Tolerance) -> str:
+    return f"doubt/{guess.name.lower()}"
 
 
 def _location(path: str, line: int) -> dict[str, object]:

@@ -21,6 +21,7 @@ _FULL_FINDINGS_MAX: Final = 5
 _RED, _GREEN, _YELLOW = "1;31", "1;32", "1;33"
 _STYLES: Final = (
     (r"^(?:FINDING|发现) \d+.*", _RED),
+    (r"^(?:DOUBT|疑点) \d+.*", _YELLOW),
     (r"^[A-Z\u4e00-\u9fff].*:$", "1"),  # A heading is bold.
     (r"(?<=^  Steps     ..)A .*|(?<=^  步骤      ..)A .*|(?<=^ {12}[>\d ] )A .*", "36"),  # Request A is cyan.
     (r"(?<=^ {12}[>\d ] )B .*", "35"),  # Request B is magenta.
@@ -53,7 +54,7 @@ class TerminalReport:
             case Suspected(outcome):
                 self._log(f"suspected, and now being confirmed: {outcome.symptom}, after {outcome}")
             case Cleared(outcome):
-                self._log(f"no bug ({outcome.verdict.value}): {outcome}")
+                self._log(f"no finding ({outcome.verdict.value}): {outcome}")
             case Confirmed(finding):
                 self._printed_findings += 1
                 self._write(text.finding(finding) + "\n\n")
@@ -67,7 +68,7 @@ class TerminalReport:
         for finding in result.findings[self._printed_findings :]:
             is_short = has_many and finding.outcome.severity >= Severity.WRONG_RESPONSE
             self._write(text.finding(finding, is_short=is_short) + "\n\n")
-        tone = _GREEN if result.is_complete else _YELLOW
+        tone = _GREEN if result.is_complete and not result.doubts else _YELLOW
         summary = (rf"^{re.escape(result.name)}: .*", _RED if result.findings else tone)
         self._write(text.closing(result) + "\n", summary)
 

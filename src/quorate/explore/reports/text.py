@@ -9,16 +9,28 @@ from typing import Final, NamedTuple
 
 from quorate.common.text_table import display_width, pad, printable
 from quorate.explore.data import Change, Difference, EntryKind
+from quorate.explore.known_findings import accept_line, doubt_lines
 from quorate.explore.language import tr
 from quorate.explore.reports.layout import wrapped
 from quorate.explore.reports.values import VALUE_LENGTH, job_name, shortened
 from quorate.explore.secrets import MASK
 from quorate.explore.stacks.frames import Frame
 from quorate.explore.verdict.advice import fix_for
-from quorate.explore.verdict.findings import Event, ExperimentOutcome, Finding, Result, Severity, Verdict
+from quorate.explore.verdict.findings import (
+    Doubt,
+    Event,
+    ExperimentOutcome,
+    Finding,
+    Result,
+    Severity,
+    Verdict,
+    route_of,
+)
+from quorate.explore.verdict.tolerances import Excuse
 
 _LISTED: Final = 8
 _IGNORED_MAX: Final = 3
+_DOUBTED_CHANGES: Final = 2
 _CLOSING_LINES: Final = 20
 _LABEL_WIDTH: Final = 12
 _PROSE_WIDTH: Final = 100
@@ -55,8 +67,49 @@ def finding(found: Finding, *, is_short: bool = False) -> str:
         tr("Fix"): "" if is_short else _wrapped(fix_for(outcome)),
         tr("Replay"): outcome.replay,
         tr("Harmless?"): "\n".join(acceptance(found)[: 1 if is_short else None]),
+        tr("Outdated"): "\n".join(replacement_lines(found)),
     }
-    lines = [tr("FINDING {number}: {title}", number=found.number, title=title(found))]
+    return _block(tr("FINDING {number}: {title}", number=found.number, title=title(found)), sections)
+
+
+def doubt(number: int, doubted: Doubt) -> str:
+    """Return a doubt in a few lines, from which the user can settle it."""
+    first, *others = doubted.outcomes
+    further = " " + tr("and {count} more", count=len(others)) if others else ""
+    sections = {
+        tr("Fault"): f"{first}{further}",
+        tr("Actions"): action_results(first),
+        tr("Data"): "\n".join(_abridged(list(dict.fromkeys(map(describe, doubted.changes))), _DOUBTED_CHANGES)),
+        tr("Replay"): first.replay,
+        tr("Harmless?"): f"accept = {_toml(doubt_accept_lines(doubted))}",
+    }
+    return _block(tr("DOUBT {number}: {title}", number=number, title=tr(doubted.tolerance.reason)), sections)
+
+
+def doubt_accept_lines(doubted: Doubt) -> list[str]:
+    return sorted(doubt_lines(Excuse(doubted.tolerance, change) for change in doubted.changes))
+
+
+def replacements(found: Finding) -> dict[str, list[str]]:
+    """Return the lines that replace each line of ``accept`` or of the baseline that no longer matches."""
+    pairs = sorted({pair for outcome in found.outcomes for pair in outcome.outdated})
+    return {old: [new for _, new in group] for old, group in groupby(pairs, lambda pair: pair[0])}
+
+
+def replacement_lines(found: Finding) -> list[str]:
+    lines = []
+    for old, new in replacements(found).items():
+        lines.append(tr("{line} no longer matches. If you meant this data, replace it with:", line=_quoted(old)))
+        lines += [f"  {_quoted(line)}" for line in new]
+    return lines
+
+
+def _quoted(line: str) -> str:
+    return json.dumps(line, ensure_ascii=False)
+
+
+def _block(heading: str, sections: dict[str, str]) -> str:
+    lines = [heading]
     for label, content in sections.items():
         if content:
             lines.append(pad(f"  {label}", _LABEL_WIDTH) + indent(content, " " * _LABEL_WIDTH)[_LABEL_WIDTH:])
@@ -137,7 +190,19 @@ def title(found: Finding) -> str:
         return tr("{label} ({count} routes)", label=tr(found.outcome.severity.label), count=len(routes))
     changes = found.outcome.difference.changes if found.outcome.difference else ()
     resources = _abridged(sorted({change.entry.resource for change in changes}), 3)
-    return tr(found.outcome.cause.anomaly.value) + (f" ({', '.join(resources)})" if resources else "")
+    name = tr(found.outcome.cause.anomaly.value) + (f" ({', '.join(resources)})" if resources else "")
+    blamed = blamed_frame(found.outcome)
+    places = [*_blamed_route(found.outcome), *([f"{blamed.function}()"] if blamed else [])]
+    return tr("{name} in {places}", name=name, places=", ".join(places)) if places else name
+
+
+def _blamed_route(outcome: ExperimentOutcome) -> list[str]:
+    """Return the route or the worker that has sent the blamed statement, if it is known."""
+    blamed = next((event for event in outcome.events if event.is_blamed), None)
+    if blamed and not blamed.request:
+        return [outcome.app] if outcome.app else []
+    starts = [event for event in outcome.events if blamed and event.request == blamed.request and not event.receiver]
+    return [route_of(starts[0].sender)] if starts else outcome.routes[:1]
 
 
 def action_results(outcome: ExperimentOutcome) -> str:
@@ -217,9 +282,11 @@ def acceptance(found: Finding) -> list[str]:
 
 def accept_lines(found: Finding) -> list[str]:
     """Return the items for ``accept``. There is one for each route that has the bug."""
-    causes = {outcome.cause.id: outcome.cause for outcome in reversed(found.outcomes) if not outcome.failure}
-    rank = found.outcome.severity.value
-    return sorted(f"rank {rank} at {shortened(cause.place)} #{cause.id}" for cause in causes.values())
+    by_cause = defaultdict(list)
+    for outcome in found.outcomes:
+        if not outcome.failure:
+            by_cause[outcome.cause.id].append(outcome)
+    return sorted(map(accept_line, by_cause.values()))
 
 
 def _pattern(name: str) -> str:
@@ -270,13 +337,14 @@ def step_lines(events: Sequence[Event]) -> str:
 
 
 def closing(result: Result) -> str:
-    """Return what follows the findings: their other faults, the coverage, the limits, and a summary."""
+    """Return what follows the findings: their other faults, the coverage, the limits, the doubts, and a summary."""
     blocks = []
     for heading, lines in (_other_faults(result) | remarks(result, _LISTED)).items():
         shown = lines
         if len(lines) > _CLOSING_LINES:
             shown = [*lines[:_LISTED], tr("and {count} more, which --html and --json list", count=len(lines) - _LISTED)]
         blocks.append(f"{heading}:\n" + indent("\n".join(shown), "  "))
+    blocks += [doubt(number, doubted) for number, doubted in enumerate(result.doubts, 1)]
     ranks = Counter(tr(found.outcome.severity.label) for found in result.findings)
     if len(ranks) > 1:
         blocks.append(tr("Findings by rank:") + "".join(f"\n{total:4}  {label}" for label, total in ranks.items()))
@@ -367,6 +435,8 @@ def summary(result: Result) -> str:
         faults=_count(len(tested) - races, "fault"),
         seconds=result.duration,
     )
+    if result.doubts:
+        totals += f", {_count(len(result.doubts), 'doubt')}"
     for verdict in (Verdict.KNOWN, Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_TESTED):
         if outcomes := result.having(verdict):
             totals += f", {len(outcomes)} {tr(verdict.value)}"

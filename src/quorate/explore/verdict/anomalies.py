@@ -9,7 +9,6 @@ The same statement is blamed wherever the search has paused or interrupted the c
 
 import hashlib
 import math
-import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -22,7 +21,7 @@ from quorate.explore.stacks.frames import Framework
 from quorate.explore.verdict.causes import Anomaly, Cause, Role
 from quorate.explore.verdict.findings import ExperimentOutcome, route_of
 from quorate.explore.verdict.history import Access, fault_of, history_of, transaction_of
-from quorate.explore.verdict.noise import key_family
+from quorate.explore.verdict.noise import is_named
 from quorate.explore.workload import Point, Step, effects_of
 
 _LITERALS: Final = ("true", "false", "null")
@@ -87,8 +86,7 @@ def explain(outcome: ExperimentOutcome, fault_free: FaultFree) -> ExperimentOutc
 
 def _names_any(point: Point, resources: Collection[str]) -> bool:
     """Return whether a statement names one of these tables, keys, topics or paths. These may have a prefix."""
-    patterns = [rf"(?:^|[./ ]){re.escape(name)}$" for name in point.names]
-    return any(re.search(pattern, key_family(resource).lower()) for pattern in patterns for resource in resources)
+    return any(is_named(resource, point.names) for resource in resources)
 
 
 class _Evidence:

@@ -1,17 +1,11 @@
 """Decides whether a run is correct: its data and its responses must equal those of some fault-free serial run.
 
-That serial run must include every action that reported success. The other rules depend on the experiment.
+That serial run must include every action that reported success. After a failure, a caller that received an error cannot
+know what happened, so its action may have taken effect completely or not at all. In a race, nothing was refused or
+lost, so the responses must match too, except that an action may be rejected and change nothing.
 
-After a **failure**, a caller that received an error cannot know what happened. Its action may therefore have taken
-effect either completely or not at all. A message may be repeated, because no sender can avoid that after a lost
-response.
-
-In a **race**, nothing was refused or lost, so the responses must match the serial run too. The exception is an action
-that reports a conflict and changes nothing. The response to a write may also have values from another serial order,
-unless two callers then get the same value. An outgoing HTTP call may be repeated only if it has an idempotency key or
-an idempotent method, and a mail may not be repeated.
-
-A **cache** may hold anything, as long as the next reader gets what it gets after a serial run with the same data.
+The comparison is exact, apart from the masks of ``noise``. Each difference must then be excused by an entry of
+``tolerances``, or the run is wrong.
 """
 
 import re
@@ -35,7 +29,6 @@ from quorate.explore.data import (
     Observation,
     differing_fields,
 )
-from quorate.explore.language import tr
 from quorate.explore.verdict.hidden_values import wrong_references, wrong_times
 from quorate.explore.verdict.noise import (
     Groups,
@@ -46,6 +39,7 @@ from quorate.explore.verdict.noise import (
     without_ids_and_times,
     without_times,
 )
+from quorate.explore.verdict.tolerances import Excuse, Tolerance
 
 _CORRELATION: Final = re.compile(r"headers\..*correlation[-_]?id", re.IGNORECASE)
 """Matches correlation id headers, which may differ between copies of a message because they identify a conversation.
@@ -61,20 +55,21 @@ _TOKEN: Final = re.compile(r"[A-Za-z0-9+/=_.-]{20,}")
 _UUID: Final = re.compile(r"\w{8}(-\w{4}){3}-\w{12}")
 
 
-class Tolerated(NamedTuple):
-    """A difference that a rule has allowed. The report lists it, so that the user can disagree."""
-
-    reason: str
-    location: str
+_Pair = tuple[ActionResult, ActionResult | None]
+"""An action, and its twin in a serial run if that run includes it."""
 
 
 class Comparison(NamedTuple):
-    """The verdict on a run. ``difference`` is None if the run is right."""
+    """The verdict on a run. It is wrong if it has a ``difference``, and otherwise a doubt if an excuse is a guess."""
 
     actions: Sequence[ActionResult]
     """The run's actions, in which ``succeeded`` also takes the responses into account."""
     difference: Difference | None
-    tolerated: frozenset[Tolerated] = frozenset()
+    excuses: Sequence[Excuse] = ()
+
+    @property
+    def guesses(self) -> list[Excuse]:
+        return [excuse for excuse in self.excuses if not excuse.tolerance.is_proven]
 
 
 @dataclass(frozen=True)
@@ -97,48 +92,56 @@ class Checker:
     """The DELETE requests whose paths name the row to delete. They are idempotent, so both of two may succeed."""
     unix_time: float = 0.0
     """The time on the apps' clocks."""
+    queues: Collection[str] = ()
+    """The resources that seem to belong to a job queue: see ``Tolerance.QUEUE``."""
 
     def compare(self, observation: Observation) -> Comparison:
-        """Return how a run differs from the nearest serial run that is allowed for its actions."""
+        """Compare a run with the serial run that needs the fewest guesses, or else with the nearest one."""
         actions = [action._replace(succeeded=not self.has_failed(action)) for action in observation.actions]
-        has_failure = not self.is_race and not all(action.succeeded for action in actions)
-        found, copies = self._data(observation.data)
-        unknown_tokens = self._new_tokens(observation) if has_failure else set()
-        redeliveries = self._redeliveries(observation.data)
-        candidates = []
+        doubtful, wrong = [], []
         for serial in (*self.serial_runs, *self.also_allowed):
-            pairings = list(_pairings(actions, serial.actions))
-            if not pairings:
-                continue
-            expected, expected_copies = self._data(serial.data)
-            surplus = (found - expected) & redeliveries
-            changes, tolerated = self._without_cached(self._changes(expected, found - surplus), observation, serial)
-            changes, allowed = self._without_tolerated(changes, found, unknown_tokens, has_failure=has_failure)
-            tolerated |= allowed
-            for entry in copies - expected_copies + surplus:
-                tolerated.add(Tolerated(tr("Copies of a message, which the receiver must ignore, in"), entry.resource))
-            is_distinct = self._has_distinct_responses(observation, serial)
-            for pairing in pairings:
-                excuses = [self._excuse(action, twin, is_distinct) for action, twin in pairing]
-                pairs = [pair for pair, excuse in zip(pairing, excuses, strict=True) if not excuse]
-                is_possible = all(not self.has_failed(twin) for action, twin in pairs if twin and action.succeeded)
-                impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
-                wrong = changes or (self._wrong_responses(pairs) if self.is_race else [])
-                if not wrong and is_possible:
-                    wrong = self._behind_masks(observation, serial, pairs)
-                stale = [] if wrong or not is_possible else self._stale_reads(observation, serial)
-                if not wrong and not stale and is_possible:
-                    tolerated.update(self._unclear_failures(observation.actions))
-                    tolerated.update(filter(None, excuses))
-                    return Comparison(actions, None, frozenset(tolerated))
-                if serial in self.serial_runs:
-                    names = tuple(twin.name for twin in serial.actions)
-                    candidates.append(Difference(tuple(wrong or stale), names, impossible, bool(stale)))
-        return Comparison(actions, min(candidates, key=_distance))
+            for comparison in self._compare_with(serial, observation, actions):
+                if comparison.difference is None and not comparison.guesses:
+                    return comparison
+                if comparison.difference is None:
+                    doubtful.append(comparison)
+                elif serial in self.serial_runs:
+                    wrong.append(comparison)
+        return min(doubtful, key=lambda doubt: len(doubt.guesses)) if doubtful else min(wrong, key=_distance)
 
-    def _behind_masks(
-        self, observation: Observation, serial: Observation, pairs: Sequence[tuple[ActionResult, ActionResult | None]]
-    ) -> list[Change]:
+    def _compare_with(
+        self, serial: Observation, observation: Observation, actions: Sequence[ActionResult]
+    ) -> Iterator[Comparison]:
+        """Yield a comparison for each way to pair the run's actions with those of one serial run."""
+        pairings = list(_pairings(actions, serial.actions))
+        if not pairings:
+            return
+        has_failure = not self.is_race and not all(action.succeeded for action in actions)
+        changes, data_excuses = self._compare_data(observation, serial, has_failure=has_failure)
+        is_distinct = self._has_distinct_responses(observation, serial)
+        for pairing in pairings:
+            pairs, excuses = [], list(data_excuses)
+            for reported, (action, twin) in zip(observation.actions, pairing, strict=True):
+                tolerance = self._tolerance_for_success(action, twin, is_distinct)
+                if tolerance is None:
+                    pairs.append((action, twin))
+                    tolerance = self._tolerance_for_failure(reported, action, twin)
+                if tolerance:
+                    excuses.append(Excuse(tolerance, self._whole_response(action, twin)))
+            is_possible = all(not self.has_failed(twin) for action, twin in pairs if twin and action.succeeded)
+            impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
+            wrong = changes or (self._wrong_responses(pairs) if self.is_race else [])
+            if not wrong and is_possible:
+                wrong = self._behind_masks(observation, serial, pairs)
+            stale = [] if wrong or impossible else self._stale_reads(observation, serial)
+            if stale and self._may_stay_stale(observation):
+                excuses += [Excuse(Tolerance.STALE_CACHE, change) for change in stale]
+                stale = []
+            names = tuple(twin.name for twin in serial.actions)
+            difference = Difference(tuple(wrong or stale), names, impossible, bool(stale))
+            yield Comparison(actions, difference if wrong or stale or impossible else None, excuses)
+
+    def _behind_masks(self, observation: Observation, serial: Observation, pairs: Sequence[_Pair]) -> list[Change]:
         """Return the differences in the masked values of two runs that are otherwise equal."""
         found, expected = list(observation.data), list(serial.data)
         for action, twin in pairs:
@@ -150,17 +153,6 @@ class Checker:
         hidden = [[value for entry in data for value in self.noise.hidden_values(entry)] for data in compared]
         return wrong_references(*hidden) + wrong_times(hidden[0], hidden[1], self.clock_shift)
 
-    def _unclear_failures(self, actions: Sequence[ActionResult]) -> Iterator[Tolerated]:
-        for action in actions:
-            if action.succeeded and action.status < 400 and self.has_failed(action):
-                yield Tolerated(
-                    tr("Unusual responses with a status below 400, which were taken for errors, to"), action.name
-                )
-            elif self.is_race and not action.succeeded and action.response is None:
-                yield Tolerated(
-                    tr("Failures without an HTTP response, which were taken for conflicts, of"), action.name
-                )
-
     # ---- Responses
 
     def has_failed(self, action: ActionResult) -> bool:
@@ -168,7 +160,7 @@ class Checker:
 
         Many APIs report errors with status 200 and a code in the body, and a form shows its errors on another page.
         So a response is a failure if its status fields differ from those of all successes. If the action has not done
-        its writes, any value that all successes share counts as such a field.
+        its writes, so is a value that no successful write has in its response. Both are guesses.
         """
         results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
         successes = [other for other in results if other.succeeded and other.response]
@@ -196,8 +188,14 @@ class Checker:
             return True
         if action.has_written and action.status < 300 and action.status in [other.status for other in writing]:
             return not status and self._has_new_field(shape, successes)
+        written = [other for run in self.serial_runs for other in run.actions if other.succeeded and other.has_written]
+        is_unusual = self._has_new_value(action, written) or action.status not in [other.status for other in writing]
         # When the application swallows an injected error, its status fields report success, but other values differ.
-        return (self.is_race or not status) and not shared <= set(shape.items())
+        return (self.is_race or not status) and is_unusual and not shared <= set(shape.items())
+
+    def _has_new_value(self, action: ActionResult, others: Sequence[ActionResult]) -> bool:
+        usual = {item for other in others for item in self._shape(other).items()}
+        return any(value != "[]" for _, value in self._shape(action).items() - usual)  # A deletion may empty a list.
 
     def _status_of(self, action: ActionResult) -> dict[str, str]:
         return {name: value for name, value in self._shape(action).items() if name in STATUS_FIELDS}
@@ -211,16 +209,40 @@ class Checker:
         usual = {_top_level(name) for other in successes for name in self._shape(other)}
         return any(name.startswith("body.") and _top_level(name) not in usual for name in shape)
 
-    def _excuse(self, action: ActionResult, twin: ActionResult | None, is_distinct: bool) -> Tolerated | None:
+    def _tolerance_for_success(
+        self, action: ActionResult, twin: ActionResult | None, is_distinct: bool
+    ) -> Tolerance | None:
         """Return why a successful action need not respond as it does in a serial run, if there is such a reason."""
         if not action.succeeded or twin is None:
             return None
         if self.has_failed(twin):
-            is_deletion = action.name in self.deletions
-            return Tolerated(tr("Success for a row that is already deleted, of"), action.name) if is_deletion else None
-        if self.is_race and is_distinct and self._mixes_orders(action, twin):
-            return Tolerated(tr("Whether a concurrent change already shows in the response to"), action.name)
-        return None
+            return Tolerance.REPEATED_DELETION if action.name in self.deletions else None
+        is_compared = self.is_race and action.is_response_ordered and not action.retried_error
+        return Tolerance.MIXED_RESPONSE if is_compared and is_distinct and self._mixes_orders(action, twin) else None
+
+    def _tolerance_for_failure(
+        self, reported: ActionResult, action: ActionResult, twin: ActionResult | None
+    ) -> Tolerance | None:
+        """Return the guess that is needed to count an action as failed. ``reported`` is its result before any guess."""
+        if action.succeeded:
+            return None
+        if twin is not None:
+            has_all_effects = not self.is_race and not self.has_failed(twin)
+            if has_all_effects or (reported.succeeded, self._response(action)) == (
+                twin.succeeded,
+                self._response(twin),
+            ):
+                return None
+        if reported.succeeded and reported.status < 400:
+            return Tolerance.UNUSUAL_RESPONSE
+        return Tolerance.FAILED_COMMAND if self.is_race and action.response is None else None
+
+    def _whole_response(self, action: ActionResult, twin: ActionResult | None) -> Change:
+        """Describe an excused response. The body is included, because the user needs it to settle a doubt."""
+        response, expected = self._response(action), self._response(twin)
+        if response is None:
+            return Change(ChangeKind.MISSING, DataEntry(EntryKind.RESPONSE, f"response to {action.name}", {}))
+        return Change(ChangeKind.CHANGED if expected else ChangeKind.EXTRA, response, expected)
 
     def _mixes_orders(self, action: ActionResult, twin: ActionResult) -> bool:
         """Return whether a write's response is unusual only in that it has values from another serial order.
@@ -233,8 +255,7 @@ class Checker:
         if fields == expected or not is_alike or not action.has_written or self._is_reader(action):
             return False
         results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
-        usual = {item for other in results for item in self._shape(other).items()}
-        return all(value == "[]" for _, value in fields.items() - usual)  # A deletion may have emptied a list.
+        return not self._has_new_value(action, results)
 
     def _has_distinct_responses(self, observation: Observation, serial: Observation) -> bool:
         """Return False if two callers get the same value, such as an invoice number, that differs in every order."""
@@ -265,9 +286,10 @@ class Checker:
         fields = response.fields if response else {}
         return {name: without_ids_and_times(value) for name, value in fields.items() if name != "status"}
 
-    def _wrong_responses(self, pairs: Sequence[tuple[ActionResult, ActionResult | None]]) -> list[Change]:
+    def _wrong_responses(self, pairs: Sequence[_Pair]) -> list[Change]:
         changes = []
-        for action, twin in pairs:
+        for last_attempt, twin in pairs:
+            action = last_attempt._replace(response=last_attempt.retried_error or last_attempt.response)
             response, expected = self._response(action), self._response(twin)
             fails_in_any_case = twin is not None and twin.status == action.status >= 500
             if response is None or response == expected or fails_in_any_case:
@@ -325,42 +347,68 @@ class Checker:
         filled = [entry for run in runs for entry in self.noise.apply(run.data) - self.noise.apply(self.seed)]
         return {entry.resource for entry in filled} if len(responses) > 1 else set()
 
-    def _without_cached(
-        self, changes: Sequence[Change], observation: Observation, serial: Observation
-    ) -> tuple[list[Change], set[Tolerated]]:
-        """Remove the changes of a cache. If no read can judge a key, a value that does not fit the data is kept."""
-        cached = [change for change in changes if self._is_cached(change.entry)]
-        if not cached:
-            return list(changes), set()
-        usual = {entry for run in self._with_same_data(serial) for entry in self.noise.apply(run.data)}
-        resources = {entry.resource for run in self._alike(serial) for entry in self.noise.apply(run.data)}
-        reasons = {}
-        for change in cached:
-            is_usual = not change.expected and (change.entry in usual or change.entry.resource not in resources)
-            if observation.later_reads and change.entry.resource in self._judged_keys:
-                reasons[change] = tr("The stored form of caches, which later reads have judged, in")
-            elif is_usual or change.columns == [EXPIRES]:
-                reasons[change] = tr("Entries that a cache may have or lack, in")
-        tolerated = {Tolerated(reason, key_family(change.entry.resource)) for change, reason in reasons.items()}
-        return [change for change in changes if change not in reasons], tolerated
+    def _tolerance_for_cache(self, change: Change, observation: Observation, serial: Observation) -> Tolerance | None:
+        """Return why a cache may differ. If no read can judge a key, a value that does not fit the data is wrong."""
+        entry = change.entry
+        if not self._is_cached(entry):
+            return None
+        is_judged = bool(observation.later_reads) and entry.resource in self._judged_keys
+        if is_judged or change.kind is ChangeKind.MISSING:
+            return Tolerance.CACHE
+        if not change.expected and any(entry in self.noise.apply(run.data) for run in self._with_same_data(serial)):
+            return Tolerance.CACHE
+        resources = {other.resource for run in self._alike(serial) for other in self.noise.apply(run.data)}
+        return Tolerance.UNREAD_CACHE if entry.resource not in resources or change.columns == [EXPIRES] else None
+
+    def _may_stay_stale(self, observation: Observation) -> bool:
+        """Return whether expiry is the remedy, because no application can invalidate a cache that it cannot reach."""
+        lifetimes = [entry.ttl for entry in observation.data if self._is_cached(entry)]
+        is_reader_broken = any(read.status >= 500 for read in observation.later_reads)  # Its pool may have the fault.
+        expires = all(ttl is not None and ttl <= waits.LEASE for ttl in lifetimes)
+        return not self.is_race and (expires or is_reader_broken)
 
     def _stale_reads(self, observation: Observation, serial: Observation) -> list[Change]:
         """Return the later reads whose responses follow no serial order of the actions."""
-        lifetimes = [entry.ttl for entry in observation.data if self._is_cached(entry)]
-        if not self.is_race and all(ttl is not None and ttl <= waits.LEASE for ttl in lifetimes):
-            return []  # No application can invalidate a cache that it cannot reach, so an expiry is its remedy.
         runs = [run for run in self._with_same_data(serial) if run.later_reads] if observation.later_reads else []
         changes = []
         for index, read in enumerate(observation.later_reads):
             response = self._response(read)
             allowed = [self._response(run.later_reads[index]) for run in runs]
-            may_be_aftermath = read.status >= 500 and not self.is_race  # A pool may still have the broken connection.
-            if response and allowed and response not in allowed and not may_be_aftermath:
+            if response and allowed and response not in allowed:
                 change = _response_change(response, allowed[0])
                 changes.append(replace(change, entry=replace(change.entry, resource=f"later {response.resource}")))
         return changes
 
     # ---- Data
+
+    def _compare_data(
+        self, observation: Observation, serial: Observation, *, has_failure: bool
+    ) -> tuple[list[Change], list[Excuse]]:
+        """Return the changes that nothing excuses, and the excuses of the others."""
+        (found, copies), (expected, expected_copies) = self._data(observation.data), self._data(serial.data)
+        redelivered = (found - expected) & self._redeliveries(observation.data)
+        excuses = [Excuse(Tolerance.CORRELATION_ID, Change(ChangeKind.DOUBLED, entry)) for entry in redelivered]
+        for entry in copies - expected_copies:
+            is_allowed = entry.kind is EntryKind.RECORD or _is_idempotent(entry)
+            tolerance = Tolerance.REPEATED_MESSAGE if is_allowed else Tolerance.REPEATED_CALL
+            excuses.append(Excuse(tolerance, Change(ChangeKind.DOUBLED, entry)))
+        # If the fault-free run sends two equal messages, both are meant to arrive.
+        unsent = [entry for entry in (expected_copies - copies).elements() if not _is_idempotent(entry)]
+        changes = self._changes(expected, found - redelivered) + [Change(ChangeKind.MISSING, entry) for entry in unsent]
+        sessions = self._new_tokens(observation) if has_failure and changes else set()
+        wrong = []
+        for change in changes:
+            whole = self._tolerance_for_cache(change, observation, serial)
+            whole = whole or self._tolerance_for_entry(change, sessions, has_failure=has_failure)
+            by_field = [self._tolerance_for_field(change, name, has_failure=has_failure) for name in change.columns]
+            tolerances = [whole] if whole else by_field
+            if tolerances and all(tolerances):
+                excuses += [Excuse(tolerance, change) for tolerance in dict.fromkeys(tolerances) if tolerance]
+            elif change.entry.resource in self.queues and not change.was_in_seed:
+                excuses.append(Excuse(Tolerance.QUEUE, change))
+            else:
+                wrong.append(change)
+        return wrong, excuses
 
     def _data(self, data: Sequence[DataEntry]) -> tuple[Counter[DataEntry], Counter[DataEntry]]:
         """Mask the data, and split it into the entries to compare and the permitted duplicates of messages."""
@@ -382,7 +430,7 @@ class Checker:
 
     def _may_be_repeated(self, entry: DataEntry) -> bool:
         if self.is_race and entry.kind in (EntryKind.CALL, EntryKind.MAIL):
-            return bool(entry.identity) or entry.resource.startswith(_IDEMPOTENT_METHODS)
+            return _is_idempotent(entry)
         return entry.kind.is_message
 
     def _ids_of_message(self, entry: DataEntry) -> tuple[str, ...]:
@@ -419,6 +467,7 @@ class Checker:
                 changes.append(Change(ChangeKind.DOUBLED if entry in expected else ChangeKind.EXTRA, entry))
         for entries in missing.values():
             changes += [Change(ChangeKind.MISSING, entry) for entry in entries]
+        changes = [replace(change, was_in_seed=bool(self._originals(change.entry))) for change in changes]
         return sorted(changes, key=lambda change: (change.entry.resource, change.kind.value))
 
     def _originals(self, entry: DataEntry) -> list[DataEntry]:
@@ -459,54 +508,29 @@ class Checker:
                     return set()
         return tables
 
-    def _without_tolerated(
-        self, changes: Sequence[Change], found: Counter[DataEntry], tokens: Collection[str], *, has_failure: bool
-    ) -> tuple[list[Change], set[Tolerated]]:
-        remaining, tolerated = [], set()
-        for change in changes:
-            key_reason = self._reason_for_expiring_key(change, found, has_failure=has_failure)
-            reasons = [self._reason_for_field(change, name, has_failure=has_failure) for name in change.columns]
-            if change.entry.resource in tokens and not self._originals(change.entry):
-                reason = tr("After a failed action, new rows whose random keys the caller has not learned, in")
-                tolerated.add(Tolerated(reason, change.entry.resource))
-            elif key_reason:
-                tolerated.add(Tolerated(key_reason, change.entry.resource))
-            elif reasons and all(reasons):
-                tolerated.update(map(Tolerated, filter(None, reasons), change.locations))
-            else:
-                remaining.append(change)
-        return remaining, tolerated
-
-    def _reason_for_expiring_key(self, change: Change, found: Counter[DataEntry], *, has_failure: bool) -> str | None:
+    def _tolerance_for_entry(self, change: Change, sessions: Collection[str], *, has_failure: bool) -> Tolerance | None:
         entry = change.entry
+        if entry.resource in sessions and not change.was_in_seed:
+            return Tolerance.SESSION
         if entry.ttl is None:
             return None
-        if change.kind is ChangeKind.MISSING:
-            # A key is taken for a cache only if it is a string and there are SQL rows from which to rebuild it. Any
-            # other key may be the only copy of its data.
-            is_string = "value" in {name.partition(".")[0] for name in entry.fields}
-            may_be_cache = is_string and any(other.kind is EntryKind.ROW for other in (*found, *self.seed))
-            if may_be_cache or entry.ttl < waits.CALLER_TIMEOUT:
-                return tr("The absence of keys that may be a cache, or may have expired during the run")
-        is_note = entry.resource not in self._serial_resources or entry.ttl < waits.CALLER_TIMEOUT
-        if change.kind in (ChangeKind.EXTRA, ChangeKind.DOUBLED) and self.has_workers and is_note:
-            return tr("Further keys with a TTL that may be a worker's notes or heartbeats")
+        is_brief = entry.ttl < waits.CALLER_TIMEOUT
+        may_have_expired = change.kind is ChangeKind.MISSING and is_brief
+        is_added = change.kind in (ChangeKind.EXTRA, ChangeKind.DOUBLED)
+        is_note = is_added and self.has_workers and (is_brief or entry.resource not in self._serial_resources)
         is_repeated_write = change.kind in (ChangeKind.CHANGED, ChangeKind.DOUBLED) and not has_failure
-        if not self.is_race and entry.ttl <= waits.LEASE and not is_repeated_write:
-            return tr("After a failure, keys that expire within {hours} hours", hours=waits.LEASE // 3600)
-        return None
+        is_left_to_expire = not self.is_race and entry.ttl <= waits.LEASE and not is_repeated_write
+        return Tolerance.EXPIRING_KEY if may_have_expired or is_note or is_left_to_expire else None
 
-    def _reason_for_field(self, change: Change, name: str, *, has_failure: bool) -> str | None:
+    def _tolerance_for_field(self, change: Change, name: str, *, has_failure: bool) -> Tolerance | None:
         assert change.expected is not None
         value, expected = change.entry.fields.get(name, ""), change.expected.fields.get(name, "")
         if any(value.replace(shown, true) == expected for shown, true in self.true_dates.items()):
-            return tr("The date of work that was done after the clock had advanced, in")
+            return Tolerance.LATER_DATE
         if has_failure and TIME in (value, expected) and without_times(value) == without_times(expected):
-            return tr("After a failed action, the time of the last access in")
-        is_new_job = self.has_workers and not change.entry.kind.is_message and not self._originals(change.entry)
-        if not self.is_race and is_new_job and _RETRY_RECORD.search(name):
-            return tr("After a failure, a job's record of its attempts in")
-        return None
+            return Tolerance.ACCESS_TIME
+        is_new_job = self.has_workers and not change.entry.kind.is_message and not change.was_in_seed
+        return Tolerance.ATTEMPTS if not self.is_race and is_new_job and _RETRY_RECORD.search(name) else None
 
 
 def changes_between(noise: Noise, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> list[Change]:
@@ -514,13 +538,16 @@ def changes_between(noise: Noise, before: Sequence[DataEntry], after: Sequence[D
     return Checker(noise, before, ())._changes(noise.apply(before), noise.apply(after))
 
 
+def _is_idempotent(message: DataEntry) -> bool:
+    is_call = message.kind is EntryKind.CALL
+    return is_call and (bool(message.identity) or message.resource.startswith(_IDEMPOTENT_METHODS))
+
+
 def _top_level(name: str) -> str:
     return ".".join(name.split(".")[:2])
 
 
-def _pairings(
-    actions: Sequence[ActionResult], serial: Sequence[ActionResult]
-) -> Iterator[list[tuple[ActionResult, ActionResult | None]]]:
+def _pairings(actions: Sequence[ActionResult], serial: Sequence[ActionResult]) -> Iterator[list[_Pair]]:
     """Yield each way to pair a run's actions with those of a serial run, which may lack the failed ones."""
     if len(serial) > len(actions):
         return
@@ -545,11 +572,13 @@ def _same_identity(entry: DataEntry, other: DataEntry) -> bool:
     return same_resource and all(entry.fields.get(name) == other.fields.get(name) for name in entry.identity)
 
 
-def _distance(difference: Difference) -> tuple[bool, bool, bool, int, int, int]:
+def _distance(comparison: Comparison) -> tuple[bool, bool, bool, int, int, int]:
     """Return the sort key that puts the smallest difference first.
 
     In a tie, the serial run with more actions wins, because "the event is missing" is more helpful than "a row is new".
     """
+    difference = comparison.difference
+    assert difference is not None
     columns = sum(len(change.columns) for change in difference.changes)
     size = len(difference.changes)
     is_run_wrong = not difference.has_stale_cache

@@ -7,11 +7,13 @@ from enum import Enum, IntEnum
 from itertools import product
 from typing import Final
 
-from quorate.explore.data import ActionResult, DataEntry, Difference
+from quorate.explore.data import ActionResult, Change, DataEntry, Difference, EntryKind
+from quorate.explore.footprints import stable_name
 from quorate.explore.language import tr
 from quorate.explore.stacks.frames import CallSite, Frame
 from quorate.explore.verdict.causes import Anomaly, Cause, Operation, Role
-from quorate.explore.verdict.comparison import Tolerated
+from quorate.explore.verdict.tolerances import Excuse, Tolerance
+from quorate.explore.workload import Point
 from quorate.faults.capture import Capture
 
 ANY_APP: Final = "an app"
@@ -61,7 +63,9 @@ class Verdict(Enum):
     """The data became right only after a restart, or after the clock had moved."""
     ACCEPTED = "accepted"
     KNOWN = "known"
-    """The outcome was wrong, but the baseline file lists it."""
+    """The outcome was wrong or doubtful, but the baseline file lists it."""
+    DOUBTFUL = "doubtful"
+    """The run differs from every fault-free run, and only a guess excuses that."""
     EQUIVALENT = "skipped as redundant"
     """A kill was not run, because an error at the same step has already ended the request with the same data."""
     IRREGULAR = "skipped because the request is not always sent"
@@ -126,13 +130,35 @@ class ExperimentOutcome:
     """The command that repeats this experiment."""
     recovery: str = ""
     """Sentences for the report that say how the search let the application recover, and which clocks it cannot move."""
-    tolerated: frozenset[Tolerated] = frozenset()
+    excuses: Sequence[Excuse] = ()
+    """The differences that a tolerance has allowed, except for the guesses that the user has accepted."""
+    queues: frozenset[str] = frozenset()
+    """The resources that seem to belong to a job queue."""
+    outdated: Sequence[tuple[str, str]] = ()
+    """Each line of ``accept`` or of the baseline that was meant for this outcome, with the line to replace it."""
     duration: float = 0.0
+
+    @property
+    def damaged(self) -> set[str]:
+        """The resources with wrong data. Those of a queue count only if all other data is right."""
+        entries = [change.entry for change in self.difference.changes] if self.difference else []
+        stored = [entry for entry in entries if entry.kind is not EntryKind.RESPONSE]
+        return set(map(stable_resource, [entry for entry in stored if entry.resource not in self.queues] or stored))
+
+    @property
+    def deletion(self) -> Point | None:
+        """The statement that has deleted a row which another request was using, if that is the cause."""
+        operations = [event.operation for event in self.events if event.role is Role.DELETE and event.operation]
+        return operations[0].point if operations and self.cause.anomaly is Anomaly.DELETED_ROW else None
 
     @property
     def symptom(self) -> str:
         """A short description of the damage, without values."""
         return self.difference.signature if self.difference else "a failed check"
+
+    @property
+    def guesses(self) -> list[Excuse]:
+        return [excuse for excuse in self.excuses if not excuse.tolerance.is_proven]
 
     @property
     def routes(self) -> list[str]:
@@ -181,7 +207,7 @@ class ExperimentOutcome:
 
 @dataclass
 class Finding:
-    """The wrong outcomes that have one cause."""
+    """The wrong outcomes that have one cause, and that damage no other data than the first of them."""
 
     number: int
     outcome: ExperimentOutcome
@@ -196,14 +222,30 @@ class Finding:
         """Return whether an outcome has the same cause, and is no worse."""
         is_listed = Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity
         has_same_cause = any(outcome.cause.id == known.cause.id for known in self.outcomes)
-        return is_listed or (has_same_cause and outcome.severity >= self.outcome.severity)
+        return is_listed or (has_same_cause and self._is_no_worse(outcome))
 
     def absorbs(self, outcome: ExperimentOutcome) -> bool:
         """Return whether a confirmed outcome is explained, or is no worse and comes from the same code."""
         own = self.outcome
-        is_alike = outcome.cause.statement == own.cause.statement and outcome.severity >= own.severity
-        is_same_code = own.fits_code_of(outcome) or outcome.fits_code_of(own)
-        return self.explains(outcome) or (is_alike and is_same_code)
+        has_same_statement = outcome.cause.statement == own.cause.statement
+        is_same_code = has_same_statement and (own.fits_code_of(outcome) or outcome.fits_code_of(own))
+        meets_same_deletion = own.deletion is not None and own.deletion == outcome.deletion
+        return self.explains(outcome) or ((is_same_code or meets_same_deletion) and self._is_no_worse(outcome))
+
+    def _is_no_worse(self, outcome: ExperimentOutcome) -> bool:
+        own = self.outcome
+        is_for_all_routes = own.cause.anomaly is Anomaly.EMPTY_SUCCESS  # The cause is one error handler.
+        return outcome.severity >= own.severity and (is_for_all_routes or outcome.damaged <= own.damaged)
+
+
+@dataclass
+class Doubt:
+    """The differences in one resource that the same guess has excused."""
+
+    tolerance: Tolerance
+    changes: list[Change] = field(default_factory=list)
+    outcomes: list[ExperimentOutcome] = field(default_factory=list)
+    """The outcomes with these changes. The first one has the first change."""
 
 
 @dataclass
@@ -238,7 +280,8 @@ class Result:
 
     def _add_finding(self, new: Finding) -> None:
         """Insert a finding at its rank. It absorbs the milder outcomes with the same cause."""
-        for milder in list(self.findings):
+        # Findings of the highest severity stay as they are, because they have been printed.
+        for milder in [found for found in self.findings if found.outcome.severity is not Severity.DATA_LOSS]:
             remaining: list[ExperimentOutcome] = []
             for outcome in milder.outcomes:
                 (new.others if new.absorbs(outcome) else remaining).append(outcome)
@@ -255,13 +298,32 @@ class Result:
         return next((finding for finding in self.findings if finding.explains(outcome)), None)
 
     @property
+    def doubts(self) -> list[Doubt]:
+        """The guesses of the doubtful outcomes, by tolerance and resource. All responses count as one resource."""
+        doubts: dict[tuple[Tolerance, str], Doubt] = {}
+        for outcome in self.having(Verdict.DOUBTFUL):
+            for tolerance, change in outcome.guesses:
+                resource = "" if change.entry.kind is EntryKind.RESPONSE else stable_resource(change.entry)
+                doubt = doubts.setdefault((tolerance, resource), Doubt(tolerance))
+                doubt.changes += [change] if change not in doubt.changes else []
+                doubt.outcomes += [outcome] if outcome not in doubt.outcomes[-1:] else []
+        return list(doubts.values())
+
+    @property
     def is_complete(self) -> bool:
-        """Whether every planned experiment was run, and was found to be either right or wrong."""
+        """Whether every planned experiment was run, and was found to be right, wrong or doubtful."""
         unsettled = (Verdict.NOT_TESTED, Verdict.UNCONFIRMED, Verdict.UNDECIDED)
         return not (self.error or self.untried or self.gaps or any(map(self.having, unsettled)))
 
     def having(self, verdict: Verdict) -> list[ExperimentOutcome]:
         return [outcome for outcome in self.outcomes if outcome.verdict is verdict]
+
+
+def stable_resource(entry: DataEntry) -> str:
+    """Return the name of an entry's resource, in a form that is the same in every search."""
+    if entry.kind is EntryKind.RESPONSE:
+        return route_of(entry.resource)
+    return entry.resource if entry.kind is EntryKind.ROW else stable_name(entry.resource)
 
 
 def route_of(name: str) -> str:

@@ -126,6 +126,11 @@ def key_family(resource: str) -> str:
     return stable_name(resource).replace(NEW_ID, "*")
 
 
+def is_named(resource: str, names: Iterable[str]) -> bool:
+    """Return whether a request with these ``Point.names`` names a resource, which may have a prefix."""
+    return any(re.search(rf"(?:^|[./ ]){re.escape(name)}$", key_family(resource).lower()) for name in names)
+
+
 def by_resource(entries: Iterable[DataEntry]) -> Groups:
     groups = defaultdict(list)
     for entry in entries:

@@ -60,7 +60,9 @@ def _of_failure(outcome: ExperimentOutcome, difference: Difference) -> Severity:
 
 
 def _is_in_old_entry(change: Change) -> bool:
-    return change.expected is not None and NEW_ID not in map(change.entry.fields.get, change.entry.identity)
+    is_back = change.kind is ChangeKind.EXTRA and change.was_in_seed and bool(change.entry.identity)
+    is_changed = change.expected is not None and NEW_ID not in map(change.entry.fields.get, change.entry.identity)
+    return is_back or is_changed
 
 
 def is_only_a_time(change: Change) -> bool:

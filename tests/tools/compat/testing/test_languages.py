@@ -136,5 +136,5 @@ def test_the_cluster_is_removed_after_sigkill(example: Example) -> None:
 def test_the_search_finds_what_the_page_shows(example: Example) -> None:
     command, *shown = snippet(f"testing/{example.language}.md", "FINDING", "text").removeprefix("$ ").splitlines()
     output = example.run(command, status=1)
-    assert set(shown) <= set(output.splitlines()), output
+    assert all(line in output for line in shown), output  # The title may go on with a function.
     example.run("quorate explore")

@@ -1,0 +1,152 @@
+"""Each tolerance excuses one difference, and leaves a similar one wrong."""
+
+from dataclasses import replace
+
+import pytest
+from tests.explore.support.observations import A, B, excuses, key, row, run, signature, trained
+from tests.support.processes import ROOT
+
+from quorate.explore.data import ActionResult, DataEntry, EntryKind, Observation
+from quorate.explore.services.messages import call
+from quorate.explore.verdict.comparison import Checker
+from quorate.explore.verdict.tolerances import Tolerance
+
+NEW, PAID = row("orders", id=1, paid=0), row("orders", id=1, paid=1)
+POST = call("POST", "/ship", None, b"")
+PRICE, OLD_PRICE = key("price", ttl=60, value=2), key("price", ttl=60, value=1)
+PAY = trained([NEW], [run("pay", PAID)])
+
+
+def record(**fields: str) -> DataEntry:
+    return DataEntry(EntryKind.RECORD, "bills", {name.replace("_", ".", 1): value for name, value in fields.items()})
+
+
+def answer(status: int, name: str = "pay", *, has_written: bool = True, **body: str) -> ActionResult:
+    fields = {"status": str(status)} | {f"body.{field}": value for field, value in body.items()}
+    return ActionResult(name, status < 400, DataEntry(EntryKind.RESPONSE, "response", fields), has_written)
+
+
+def cached(*runs: Observation) -> Checker:
+    checker = trained([NEW], runs)
+    checker.noise.caches.add("price")
+    return checker
+
+
+def read(observation: Observation, price: int) -> Observation:
+    return observation._replace(later_reads=[answer(200, "read", price=str(price))])
+
+
+def login(token: str, user: str) -> DataEntry:
+    return row("sessions", id=token * 32, expires="2040-01-01T00:00:00", user=user)
+
+
+def seen(time: str) -> DataEntry:
+    return row("users", id=1, seen=f"2030-01-01T00:00:{time}")
+
+
+def edits(*shown: str) -> Observation:
+    """Return a run in which ``edit`` and ``pin`` have responded with the given states of both fields."""
+    actions = [answer(200, name, text=text, pin=pin) for name, text, pin in map(str.split, shown)]
+    return Observation(actions, [PAID])
+
+
+GONE = answer(404, has_written=False)
+EDITS = [edits("edit new no", "pin new yes"), edits("pin old yes", "edit new yes")]
+CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
+    Tolerance.REPEATED_MESSAGE: (
+        trained([], [run("pay", record(headers_id=A)), run("pay", record(headers_id=B))]),
+        run("pay", record(headers_id=A), record(headers_id=A)),
+        run("pay", record(headers_id=A), record(headers_id=B)),
+    ),
+    Tolerance.REPEATED_DELETION: (
+        replace(trained([NEW], [Observation([answer(204), GONE], [])], is_race=True), deletions=["pay"]),
+        Observation([answer(204), answer(204)], []),
+        Observation([answer(204), answer(204)], [NEW]),
+    ),
+    Tolerance.CACHE: (
+        cached(run("pay", PAID, key("price", value=2))),
+        run("pay", PAID),
+        run("pay", PAID, key("price", value=1)),
+    ),
+    Tolerance.LATER_DATE: (
+        replace(trained([], [run("pay", row("bills", id=1, day="01-05"))]), true_dates={"01-06": "01-05"}),
+        run("pay", row("bills", id=1, day="01-06")),
+        run("pay", row("bills", id=1, day="01-07")),
+    ),
+    Tolerance.UNUSUAL_RESPONSE: (
+        trained([NEW], [Observation([answer(200, code="0")], [PAID])]),
+        Observation([answer(200, code="500", has_written=False)], [NEW]),
+        Observation([answer(200, code="0", has_written=False)], [NEW]),
+    ),
+    Tolerance.FAILED_COMMAND: (replace(PAY, is_race=True), run("pay! pay", PAID), run("pay! pay", NEW)),
+    Tolerance.MIXED_RESPONSE: (
+        trained([NEW], EDITS, is_race=True),
+        edits("edit new yes", "pin new yes"),
+        edits("edit other yes", "pin new yes"),
+    ),
+    Tolerance.REPEATED_CALL: (trained([], [run("pay", POST, POST)]), run("pay", POST, POST, POST), run("pay", POST)),
+    Tolerance.CORRELATION_ID: (
+        trained([], [run("pay", record(key="1", headers_correlation_id=value)) for value in (A, B)]),
+        run("pay", record(key="1", headers_correlation_id=A), record(key="1", headers_correlation_id=B)),
+        run("pay", record(key="1", headers_correlation_id=A), record(key="2", headers_correlation_id=B)),
+    ),
+    Tolerance.UNREAD_CACHE: (cached(run("pay", PAID)), run("pay", PAID, PRICE), run("pay", PAID, key("cart", value=1))),
+    Tolerance.STALE_CACHE: (
+        cached(read(run("pay", PAID, OLD_PRICE), 2)),
+        read(run("pay", PAID, OLD_PRICE), 1),
+        read(run("pay", PAID, replace(OLD_PRICE, ttl=86400)), 1),
+    ),
+    Tolerance.EXPIRING_KEY: (PAY, run("pay", PAID, key("lock", ttl=60)), run("pay", PAID, key("lock"))),
+    Tolerance.SESSION: (
+        replace(trained([], [run("login", login(token, "ann")) for token in "ab"]), unix_time=1.8e9),
+        run("login!", login("c", "")),
+        run("login", login("c", "")),
+    ),
+    Tolerance.ACCESS_TIME: (
+        trained([NEW, seen("00")], [run("pay", PAID, seen(time)) for time in ("01", "02")]),
+        run("pay!", NEW, seen("03")),
+        run("pay", PAID, seen("00")),
+    ),
+    Tolerance.ATTEMPTS: (
+        replace(trained([], [run("pay", row("jobs", id=1, attempts=1, state="done"))]), has_workers=True),
+        run("pay", row("jobs", id=1, attempts=2, state="done")),
+        run("pay", row("jobs", id=1, attempts=2, state="dead")),
+    ),
+    Tolerance.QUEUE: (
+        replace(PAY, queues=["jobs", "orders"]),
+        run("pay", PAID, row("jobs", id=1)),
+        run("pay", NEW, row("jobs", id=1)),
+    ),
+}
+
+
+@pytest.mark.parametrize("tolerance", Tolerance, ids=lambda tolerance: tolerance.name)
+def test_both_sides_of_a_tolerance(tolerance: Tolerance) -> None:
+    checker, excused, wrong = CASES[tolerance]
+    assert excuses(checker, excused) == [tolerance]
+    assert excuses(checker, wrong) is None
+
+
+def test_the_manual_lists_each_tolerance_in_its_table() -> None:
+    proven, _, guessed = (ROOT / "docs/testing/explore.md").read_text().partition("| Guess |")
+    for tolerance in Tolerance:
+        assert f"`{tolerance.name.lower()}`" in (proven if tolerance.is_proven else guessed)
+
+
+def test_a_rejection_that_a_serial_run_has_too_needs_no_guess() -> None:
+    both = Observation([answer(200, code="0"), answer(200, code="409", has_written=False)], [PAID])
+    assert excuses(trained([NEW], [Observation(both.actions[:1], [PAID]), both], is_race=True), both) == []
+
+
+def test_a_dropped_edit_whose_response_shows_the_row_is_no_rejection() -> None:
+    pinned = Observation([answer(200, "pin", text="old", pin="yes")], [NEW])
+    checker = trained([], [pinned, *EDITS], is_race=True)
+    dropped = answer(200, "edit", has_written=False, text="old", pin="yes")
+    assert signature(checker, Observation([dropped, *pinned.actions], [NEW])) == "changed orders.paid"
+
+
+def test_a_retry_hides_no_server_error_in_a_race() -> None:
+    checker = trained([NEW], [Observation([answer(200)], [PAID])])
+    retried = answer(200)._replace(is_response_ordered=False, retried_error=answer(500).response)
+    assert signature(checker, Observation([retried], [PAID])) is None
+    assert signature(replace(checker, is_race=True), Observation([retried], [PAID])) == "changed response.status"
