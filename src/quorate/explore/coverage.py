@@ -1,5 +1,6 @@
 """Lists what a search has not tested or compared, so that users know how much a passing result proves."""
 
+import json
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
@@ -57,21 +58,29 @@ def describe(
     result.not_compared.append(tr("Files, the order of effects, and all but one of the responses to an action."))
 
 
+def idle_workers(runner: Runner, profile: Profile, workloads: Sequence[Workload]) -> Iterator[str]:
+    """Yield a gap for each app that looks for work, but has never been seen doing any."""
+    steps = [step for workload in workloads for step in workload.steps]
+    busy = {step.point.app for step in steps if step.is_effect and not step.in_request}
+    for app in runner.scenario.apps:
+        # A web app may only watch its database, so its user can declare with later = false that it has no timers.
+        is_worker = not app.is_web_app or (runner.scenario.later and app.name in profile.background_apps)
+        line = f"gap | idle_worker | {app.name}"
+        if not is_worker or app.name in busy or line in runner.scenario.accept:
+            continue
+        gap = tr(
+            "The background work of {app}, because no action or timer has started any. Add an action that gives "
+            "it work, or shorten its timers.",
+            app=app.name,
+        )
+        if runner.scenario.later and (app.name in runner.fixed_clocks or not runner.can_pass_time):
+            reason = tr(FIXED_CLOCK if app.name in runner.fixed_clocks else MISSING)
+            gap += " " + tr("The search did not move its clock, because {reason}.", reason=reason)
+        yield f"{gap} " + tr("If it only repairs or watches the data, set accept = {lines}.", lines=json.dumps([line]))
+
+
 def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
     """Yield a description of each thing that the scenario asks for but the search could not test."""
-    if runner.scenario.later:
-        steps = [step for workload in workloads for step in workload.steps]
-        workers = {step.point.app for step in steps if step.is_effect and not step.in_request}
-        for app in sorted(runner.profile.background_apps - workers):
-            work = tr("The background work of {app}, which may wait for a timer", app=app)
-            if app in runner.fixed_clocks:
-                yield tr(
-                    "{work}, because {reason}. Shorten its timers, or set later = false.",
-                    work=work,
-                    reason=tr(FIXED_CLOCK),
-                )
-            elif not runner.can_pass_time:
-                yield tr("{work}, because {reason}. Or set later = false.", work=work, reason=tr(MISSING))
     timers = [workload for workload in workloads if workload.is_timer]
     for point in sorted({str(point) for timer in timers for point in timer.irregular}):
         yield tr("The write of a timer at {point}, because only one of two fault-free runs has sent it.", point=point)

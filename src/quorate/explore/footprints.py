@@ -61,6 +61,8 @@ class Catalog(NamedTuple):
     """The tables whose changes need no commit and survive a rollback, such as those of MyISAM."""
     columns: frozenset[str] = frozenset()
     """The name and the type of each column, with its table."""
+    unique: frozenset[tuple[str, str]] = frozenset()
+    """The table and the name of each column that has a unique index of its own."""
 
     @property
     def digest(self) -> str:
@@ -77,6 +79,7 @@ def merged(catalogs: Collection[Catalog]) -> Catalog:
         foreign_keys=tuple(ForeignKey(key.child.lower(), key.parent.lower(), key.cascades) for key in keys),
         nontransactional=_lowercase(name for each in catalogs for name in each.nontransactional),
         columns=frozenset(column for each in catalogs for column in each.columns),
+        unique=frozenset((table.lower(), name.lower()) for each in catalogs for table, name in each.unique),
     )
 
 

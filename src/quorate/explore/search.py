@@ -146,6 +146,11 @@ class Search:
             finally:
                 scheduler.conclude()
                 self.result.limits += cases.limits() if cases else ()
+                self.result.gaps += cases.gaps() if cases and not options.selection.replay else ()
+                # Another shard may have the timers of a recorded request.
+                is_partial = options.selection.replay or (cases and options.selection.shard_count > 1)
+                if not (is_partial or scheduler.sources):
+                    self.result.gaps += coverage.idle_workers(runners[0], profile, scheduler.workloads)
                 coverage.describe(self.result, runners[0], profile, scheduler.workloads, self._apps, scheduler.oracles)
             self._require_experiments(scheduler)
         finally:
@@ -311,7 +316,7 @@ class Search:
         self.secrets.learn_request(request.target, request.headers, request.body)
 
     def _save(self, recorder: Recorder) -> RecordedTraffic:
-        traffic = classify(recorder.requests)
+        traffic = classify(recorder.requests, recorder.deployment.traffic.catalog.unique)
         traffic = traffic._replace(
             gaps=recorder.gaps,
             limits=[*traffic.limits, *recorder.limits],

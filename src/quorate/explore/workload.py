@@ -16,6 +16,7 @@ OCCURRENCES: Final = 3
 """If a loop repeats a request, faults are injected into only this many of its first occurrences."""
 _LITERAL_SELECTORS: Final = ("table", "script", "command", "topic")
 _INCIDENTAL_SELECTORS: Final = ("client", "partition", "host")
+_ROW_CLAUSES: Final = frozenset(["select", "table", "update", "delete", "merge"])
 
 
 class Later(NamedTuple):
@@ -107,6 +108,11 @@ class Step(NamedTuple):
     """Whether the sender had a ZooKeeper or Consul session, or was a member of a Kafka group."""
     digest: int | None = None
     """For a SQL request, a checksum of its result."""
+
+    @property
+    def reads_rows(self) -> bool:
+        """Whether the SQL statement has a clause that uses existing rows, as all have but a plain INSERT."""
+        return not _ROW_CLAUSES.isdisjoint(self.point.variant.split())
 
 
 class Workload(NamedTuple):

@@ -114,3 +114,38 @@ def test_a_recording_that_lacks_a_new_column_is_replaced(tmp_path: Path) -> None
     scenario.write_text(text.replace("free int", "free int, version int NOT NULL").replace("(1)", "(1, 0)"))
     recording = f"--recording={tmp_path}/.quorate-recordings/explore.recording"
     assert "it is recorded again" in explore(scenario, 0, "--jobs=1", recording, FIXED="1")
+
+
+ORDERS = """
+import os, sys, psycopg
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        state, _, number = self.path[1:].partition("?no=")
+        with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as db:
+            is_new = db.execute("SELECT 1 FROM orders WHERE no = %s AND state = 'new'", [number]).fetchone()
+            if is_new:
+                db.execute("UPDATE orders SET state = %s WHERE no = %s", [state, number])
+        self.send_response(200 if is_new else 409)
+        self.end_headers()
+ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
+"""
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("constraint", ["UNIQUE", ""])
+def test_two_routes_meet_on_a_unique_number_or_else_are_a_gap(tmp_path: Path, constraint: str) -> None:
+    (tmp_path / "orders.py").write_text(ORDERS)
+    (tmp_path / "schema.sql").write_text(
+        f"CREATE TABLE orders (id int PRIMARY KEY, no text {constraint}, state text);"
+        "INSERT INTO orders VALUES (1, '701', 'new'), (2, '702', 'new')"
+    )
+    scenario = tmp_path / "explore.toml"
+    scenario.write_text(f"""services = ["postgres"]\n{QUICK}schema = "psql -f schema.sql"
+        traffic = "curl -fsS -XPOST $WEB/pay?no=701 && curl -fsS -XPOST $WEB/cancel?no=702"
+        apps.web = "python orders.py $PORT"
+    """)
+    options = ("--jobs=1", f"--baseline={tmp_path}/known", "--update-baseline")
+    output = " ".join(explore(scenario, 0 if constraint else 3, *options).split())
+    assert ("gap | never_met | POST /cancel and POST /pay" in output) != bool(constraint)
+    assert ("race of POST /cancel and POST /pay" in (tmp_path / "known").read_text()) == bool(constraint)

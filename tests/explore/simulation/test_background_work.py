@@ -147,3 +147,22 @@ def test_a_standby_that_stays_silent_at_the_stored_time_has_passed(tmp_path: Pat
 
     result = Simulation({"web": REMINDERS._replace(background=schedule_if_leader)}).search(tmp_path)
     assert {outcome.verdict for outcome in result.outcomes if outcome.when == "10 minutes later"} == {Verdict.PASSED}
+
+
+@pytest.mark.parametrize("keys", ["", "later = false", "accept = ['gap | idle_worker | worker']"])
+def test_a_worker_that_never_works_is_a_gap(keys: str, tmp_path: Path) -> None:
+    apps = {"web": Program({"count": programs.increment}), "worker": programs.polling(programs.take_then_ship)}
+    result = Simulation(apps, keys).search(tmp_path)
+    assert ["idle_worker" in gap for gap in result.gaps] == ([] if "accept" in keys else [True])
+
+
+@pytest.mark.parametrize("ships", [True, False])
+def test_a_job_that_stays_in_its_queue_is_a_doubt_only_if_its_other_work_is_done(ships: bool, tmp_path: Path) -> None:
+    async def work(process: programs.Process) -> None:
+        if await process.get("job") == "waiting":
+            await (process.set(job="running", parcel="shipped") if ships else process.set(job="running"))
+            await process.set(job="done")
+
+    apps = {"web": Program({"order": programs.enqueue}), "worker": programs.polling(work)}
+    result = Simulation(apps, "races = false").search(tmp_path)
+    assert (len(result.doubts), len(result.findings)) == ((1, 0) if ships else (0, 1))

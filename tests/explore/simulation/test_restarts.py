@@ -113,7 +113,8 @@ APPLICATIONS = {
 @pytest.mark.parametrize("name", APPLICATIONS)
 def test_real_restarts_give_the_same_verdicts(name: str, tmp_path: Path) -> None:
     def faults(*, real_restarts: bool) -> Mapping[str, bool]:
-        result = Simulation(APPLICATIONS[name]).search(tmp_path, real_restarts=real_restarts)
+        simulation = Simulation(APPLICATIONS[name], keys="accept = ['gap | idle_worker | worker']")
+        result = simulation.search(tmp_path, real_restarts=real_restarts)
         assert result.is_complete
         return {str(outcome): outcome.verdict is Verdict.WRONG for outcome in result.outcomes if not outcome.race}
 

@@ -117,8 +117,11 @@ def test_a_read_is_raced_only_if_the_other_request_affects_it(later_digest: int 
     assert any(races_between(*reduction.dependent_steps(editor, other), {"web": AppTraits()})) == has_races
 
 
-@pytest.mark.parametrize(("operations", "is_needed"), [("SELECT UPDATE", False), ("INSERT UPDATE", True)])
-def test_the_commit_of_two_writes_is_paused(operations: str, is_needed: bool) -> None:
+@pytest.mark.parametrize(
+    ("operations", "is_needed"),
+    [("SELECT UPDATE", True), ("UPDATE", True), ("INSERT UPDATE", True), ("INSERT INSERT", False)],
+)
+def test_a_commit_is_paused_unless_it_only_adds_rows(operations: str, is_needed: bool) -> None:
     steps = [step(operation, "addresses") for operation in [*operations.split(), "COMMIT"]]
     race = Experiment(("add",), PAUSE, steps[-1], "add")
     assert reduction.is_needed(race, steps, steps[-1].footprint) == is_needed
@@ -166,3 +169,12 @@ def test_a_log_of_requests_is_not_compared_unless_a_worker_reads_it(worker: list
 def test_a_deletion_is_idempotent_only_if_its_path_ends_with_the_row(line: str, expected: bool) -> None:
     (kind,) = classify([recorded(line, written=[row("notes", id=1)])]).kinds
     assert kind.deletes_named_row is expected
+
+
+@pytest.mark.parametrize(("unique", "columns"), [([("notes", "serial")], ["serial"]), ([], [])])
+def test_a_number_names_a_row_only_in_a_unique_column(unique: list[tuple[str, str]], columns: list[str]) -> None:
+    request = recorded("POST /pin?no=2027", written=[row("notes", id=1)])._replace(
+        before=[row("notes", id=1, serial=2027)]
+    )
+    (kind,) = classify([request], unique).kinds
+    assert [reference.column.name for reference in kind.samples[0].references] == columns

@@ -12,12 +12,12 @@ import json
 import re
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from itertools import combinations, cycle, permutations
+from itertools import combinations, cycle, permutations, takewhile
 from typing import Final, NamedTuple
 
 from quorate.explore import plan
@@ -25,6 +25,7 @@ from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.idle import now
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.case import Case, Profile
+from quorate.explore.data import DataEntry
 from quorate.explore.examination import RUN_ERRORS
 from quorate.explore.experiment import Experiment
 from quorate.explore.experiments.race import races_between
@@ -40,8 +41,8 @@ from quorate.explore.scheduler import Batch, Source
 from quorate.explore.selection import Selection, case_id
 from quorate.explore.tasks import together
 from quorate.explore.verdict.comparison import changes_between
-from quorate.explore.verdict.findings import Result, route_of
-from quorate.explore.verdict.noise import Noise, Writes
+from quorate.explore.verdict.findings import Result, route_of, stable_resource
+from quorate.explore.verdict.noise import Noise, Writes, is_named
 from quorate.explore.verdict.ranking import is_only_a_time
 from quorate.explore.workload import AppTraits, Workload, effects_of
 
@@ -92,6 +93,9 @@ class _WorkingPair(NamedTuple):
     guest_first: Sequence[Recording]
     guest_changes_data: bool
     """False if the guest's update wrote only values that the row already had. Losing that update would be invisible."""
+    host_first: Sequence[Recording]
+    have_met: bool
+    """Whether both requests change one row, or the result of a statement depends on the other request."""
 
 
 class TrafficCases:
@@ -116,11 +120,24 @@ class TrafficCases:
         """For each kind that cannot be replayed, the reason."""
         self._idle_routes: set[str] = set()
         self._uncombined: list[str] = []
+        self._have_met: dict[str, bool] = {}
+        """For each tried pair of routes that update one table, whether they have used the same row."""
         self.apps: dict[str, AppTraits] = {}
 
     @property
     def workloads(self) -> list[Workload]:
         return [replayed.workload for replayed in self._replayed.values()]
+
+    def gaps(self) -> Iterator[str]:
+        for routes, have_met in sorted(self._have_met.items()):
+            line = f"gap | never_met | {routes}"
+            if not have_met and line not in self._scenario.accept:
+                yield tr(
+                    "Races of {routes}, because they update one table but never met on a row. Add a test that sends "
+                    "both for the same row. If they cannot share one, set accept = {lines}.",
+                    routes=routes,
+                    lines=json.dumps([line], ensure_ascii=False),
+                )
 
     def limits(self) -> Iterator[str]:
         yield from self._traffic.limits
@@ -353,23 +370,35 @@ class TrafficCases:
         )
 
     async def _combine(self, candidates: Iterable[Pair], names: Sequence[str], runner: Runner) -> Batch | None:
-        """Return the races of the first pair whose requests both work alone."""
+        """Return the races of the first pair whose requests both work alone, if possible on the same row."""
         if runner.has_had_fault:
             # Otherwise, an error left over from an earlier fault would be attributed to the pair.
             runner.replace_processes()
-        fallbacks = []
+        first, second = (self._replayed[name].kind if name in self._replayed else None for name in names)
+        routes = sorted(set(map(route_of, names)))
+        must_meet = bool(len(routes) == 2 and first and second and first.updated & second.updated)
+        found = []
         for pair in candidates:
             working = await self._try_pair(runner, pair, names)
-            if working and working.guest_changes_data:
-                return await self._plan_pair(runner, working)
-            fallbacks += [working] if working else []
-        if fallbacks:
+            found += [working] if working else []
+            if working and working.guest_changes_data and (working.have_met or not must_meet):
+                break
+        if must_meet:
+            key = " and ".join(routes)
+            self._have_met[key] = self._have_met.get(key, False) or any(working.have_met for working in found)
+        if not found:
+            self._uncombined.append(" and ".join(names))
+            return None
+
+        def promise(working: _WorkingPair) -> tuple[bool, bool, int]:
             # A guest that reads a row and saves it unchanged can still undo the host's update.
-            return await self._plan_pair(
-                runner, max(fallbacks, key=lambda pair: len(pair.guest_first[0].workload.steps))
+            return (
+                must_meet and working.have_met,
+                working.guest_changes_data,
+                len(working.guest_first[0].workload.steps),
             )
-        self._uncombined.append(" and ".join(names))
-        return None
+
+        return await self._plan_pair(runner, max(found, key=promise))
 
     async def _try_pair(self, runner: Runner, pair: Pair, names: Sequence[str]) -> _WorkingPair | None:
         """Run the guest and then the host. Return None if the guest does not work on the host's data."""
@@ -395,15 +424,16 @@ class TrafficCases:
                 _require_success(pair.sample, (await runner.record((host_name,)))[0], must_write=True)
             return None
         has_changed = not all(map(is_only_a_time, changes_between(oracle.noise, runner.seed, alone.data)))
-        return _WorkingPair(pair, oracle, guest_first, has_changed or not pair.guest.updated)
-
-    async def _plan_pair(self, runner: Runner, working: _WorkingPair) -> Batch:
-        pair, oracle, guest_first, _ = working
-        await oracle.load(runner)
         host_first = await runner.record(tuple(oracle.case.actions))
         if not _works(host_first[0], pair.sample.status, must_write=True) and runner.replace_disturbed_processes():
             host_first = await runner.record(tuple(oracle.case.actions))
         _require_success(pair.sample, host_first[0], must_write=True)
+        have_met = _have_met(pair.host.updated & pair.guest.updated, runner.seed, host_first, guest_first)
+        return _WorkingPair(pair, oracle, guest_first, has_changed or not pair.guest.updated, host_first, have_met)
+
+    async def _plan_pair(self, runner: Runner, working: _WorkingPair) -> Batch:
+        pair, oracle, guest_first, _, host_first, _ = working
+        await oracle.load(runner)
         for serial in [*guest_first, *host_first]:
             oracle.add(runner, serial)
         host = _serial_runs(host_first[0], guest_first[1], self._replayed[pair.host.name])
@@ -411,6 +441,24 @@ class TrafficCases:
         for name, runs in zip(oracle.case.actions, (host, guest), strict=True):
             oracle.case.profile = oracle.case.profile.with_effects(name, effects_of(runs.alone.steps))
         return Batch(oracle, list(self._races(*reduction.dependent_steps(host, guest))))
+
+
+def _have_met(
+    tables: Collection[str], seed: Sequence[DataEntry], one: Sequence[Recording], other: Sequence[Recording]
+) -> bool:
+    """Return whether two requests use the same row of these tables, given the recordings of both serial orders."""
+    rows = {entry for entry in seed if stable_resource(entry) in tables}
+    if rows.difference(one[0].observation.data, other[0].observation.data):
+        return True
+
+    def view(run: Recording) -> object:
+        # Later results may contain the request's own times and ids, which differ in every run.
+        reads = takewhile(lambda step: not step.footprint.writes, run.workload.steps)
+        digests = [step.digest for step in reads if any(is_named(table, step.point.names) for table in tables)]
+        return run.observation.actions[-1].status, digests
+
+    # A request may save a row unchanged, so also ask whether what it sees depends on the other request.
+    return list(map(view, one)) != list(map(view, reversed(other)))
 
 
 async def _replace_if_broken(runner: Runner, failed: Recording, control: _Replayed) -> bool:

@@ -92,7 +92,7 @@ class RecordedTraffic(NamedTuple):
 class _Analysis:
     """The facts about one recorded request."""
 
-    def __init__(self, number: int, recorded: RecordedRequest) -> None:
+    def __init__(self, number: int, recorded: RecordedRequest, unique: Collection[tuple[str, str]]) -> None:
         self.number = number
         self.recorded = recorded
         self.rule = recorded.status, len(recorded.steps)
@@ -100,7 +100,9 @@ class _Analysis:
         self.new = set(recorded.after).difference(recorded.before)
         used = _names(union(step.footprint for step in recorded.steps)) | set(map(_footprint_name, self.old))
         entries = [entry for entry in recorded.before if _footprint_name(entry) in used]
-        self.references = references(recorded.request, entries, self.old)
+        self.references = references(recorded.request, entries, self.old, unique)
+        # A unique column may hold a fixed word of the path, such as the name of a role, so it does not shape the route.
+        self._ids = references(recorded.request, entries, self.old)
 
     @cached_property
     def route(self) -> str:
@@ -108,7 +110,7 @@ class _Analysis:
             return self.recorded.route
         request = self.recorded.request
         # A path can also name the row that the request creates.
-        named = {reference.slot for reference in [*self.references, *references(request, list(self.new), ())]}
+        named = {reference.slot for reference in [*self._ids, *references(request, list(self.new), ())]}
         segments = [slot for slot in slots(request) if slot.section == "path"]
         ids = {slot: "{id}" for slot in segments if slot in named or slot.is_id_in_path}
         path = substitute(request, ids).target.decode().partition("?")[0]
@@ -148,9 +150,9 @@ def own_steps(steps: Iterable[Step], ambient: Collection[Point]) -> list[Step]:
     return [step for step in steps if step.point not in ambient or step.occurrence > 1]
 
 
-def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
-    """Return the kinds of the requests that have succeeded, and have written something."""
-    analyses = [_Analysis(number, request) for number, request in enumerate(recorded, 1)]
+def classify(recorded: Sequence[RecordedRequest], unique: Collection[tuple[str, str]] = ()) -> RecordedTraffic:
+    """Return the kinds of the requests that have succeeded, and have written something. See ``Catalog.unique``."""
+    analyses = [_Analysis(number, request, unique) for number, request in enumerate(recorded, 1)]
     # After these two redirects, the client sends the same request again.
     analyses = [analysis for analysis in analyses if analysis.recorded.status not in (307, 308)]
     successes = [analysis for analysis in analyses if analysis.recorded.status < 400]

@@ -18,7 +18,6 @@ from quorate.explore.experiments.kill import KILL_AFTER, KILL_BEFORE
 from quorate.explore.experiments.race import PAUSE_COMMIT
 from quorate.explore.experiments.sigterm import SIGTERM
 from quorate.explore.footprints import Footprint, union
-from quorate.explore.services import SQL_SERVICES
 from quorate.explore.workload import Step, Workload
 
 _LOOP_MIN: Final = 3
@@ -85,8 +84,7 @@ def _rewritten(steps: Sequence[Step]) -> Footprint:
 
 def _only_publishes(step: Step) -> bool:
     """Return whether a step adds rows without using others, or commits the earlier steps."""
-    uses_rows = not {"select", "update", "delete"}.isdisjoint(step.point.variant.split())
-    return step.point.operation in ("INSERT", "COMMIT") and not uses_rows
+    return step.point.operation in ("INSERT", "COMMIT") and not step.reads_rows
 
 
 def _without_footprint(step: Step) -> Step:
@@ -96,9 +94,10 @@ def _without_footprint(step: Step) -> Step:
 def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -> bool:
     """Return whether a race can give a result that the pair's other races cannot.
 
-    ``paused`` holds the steps of the paused request. A pause between a blind write, which reads nothing, and its commit
-    is usually redundant, because the competitor sees the same data as during a pause before the write. The competitor
-    may also have to wait for the write's lock, but the races that pause the competitor cover that.
+    ``paused`` holds the steps of the paused request. A pause between new rows and their commit is redundant, because
+    the competitor sees the same data as during a pause before them. The competitor may also have to wait for their
+    locks, but the races that pause the competitor cover that. Any other write reads rows, if only for its condition,
+    and so misses what the competitor changes during the pause.
     """
     step = race.step
     if step.occurrence > 1 and Counter(other.point for other in paused)[step.point] >= _LOOP_MIN:
@@ -111,10 +110,7 @@ def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -
     transaction = takewhile(lambda other: other.point.operation != "COMMIT", reversed(paused[: paused.index(step)]))
     conflicting = [other for other in transaction if other.footprint.conflicts_with(competitor)]
     writes = [other for other in conflicting if other.footprint.writes]
-    # Keep the race if the transaction has several conflicting writes, and one of them uses existing rows (for example,
-    # an UPDATE, a DELETE or an INSERT ... SELECT). That write misses the rows that the competitor adds in the pause.
-    has_condition = len(writes) > 1 and not all(map(_only_publishes, writes))
-    return has_condition or not (conflicting and _is_blind_write(conflicting[0]))
+    return not (conflicting and all(map(_is_blind_write, [conflicting[0], *writes])))
 
 
 def needless_kills(experiments: Sequence[Experiment], workload: Workload) -> Iterator[Experiment]:
@@ -131,5 +127,4 @@ def needless_kills(experiments: Sequence[Experiment], workload: Workload) -> Ite
 
 
 def _is_blind_write(step: Step) -> bool:
-    is_write = step.point.service in SQL_SERVICES and step.point.operation in ("INSERT", "UPDATE", "DELETE")
-    return is_write and "select" not in step.point.variant.split() and step.footprint.is_exact
+    return step.point.operation == "INSERT" and not step.reads_rows and step.footprint.is_exact

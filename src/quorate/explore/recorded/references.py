@@ -96,11 +96,16 @@ def columns_of(entry: DataEntry) -> Iterator[tuple[Column, str]]:
             yield Column("".join([*segments[:index], "*", *segments[index + 1 :]])), segments[index]
 
 
-def references(request: WebRequest, entries: Sequence[DataEntry], changed: Collection[DataEntry]) -> list[Reference]:
+def references(
+    request: WebRequest,
+    entries: Sequence[DataEntry],
+    changed: Collection[DataEntry],
+    unique: Collection[tuple[str, str]] = (),
+) -> list[Reference]:
     """Return the values in a request that identify one of ``entries``.
 
     ``entries`` holds the data of the tables and keys that the request uses, and ``changed`` the entries that it
-    changed.
+    changed. Any value of a column in ``unique``, which is ``Catalog.unique``, names its row.
     """
     values = [slot for slot in slots(request) if not _API_VERSION.fullmatch(slot.value)]
     holders: dict[str, list[tuple[Column, DataEntry]]] = {slot.value: [] for slot in values}
@@ -115,7 +120,9 @@ def references(request: WebRequest, entries: Sequence[DataEntry], changed: Colle
         scores = [
             (_resembles(slot.label, column.table), _is_key(column, entry), entry in changed, column)
             for column, entry in holders[slot.value]
-            if _may_name(slot, column, entry) or (entry in changed and _repeats_column(slot, column))
+            if _may_name(slot, column, entry)
+            or _is_natural_key(column, entry, unique)
+            or (entry in changed and _repeats_column(slot, column))
         ]
         if scores:
             found.append(Reference(slot, max(scores)[-1]))
@@ -124,6 +131,11 @@ def references(request: WebRequest, entries: Sequence[DataEntry], changed: Colle
 
 def _is_key(column: Column, entry: DataEntry) -> bool:
     return entry.kind is not EntryKind.ROW or entry.identity == (column.name,)
+
+
+def _is_natural_key(column: Column, entry: DataEntry, unique: Collection[tuple[str, str]]) -> bool:
+    """Return whether a column is unique. A primary key has its own rules, because any small number equals one."""
+    return (column.table.rpartition(".")[2].lower(), column.name.lower()) in unique and not _is_key(column, entry)
 
 
 def _may_name(slot: Slot, column: Column, entry: DataEntry) -> bool:

@@ -17,6 +17,7 @@ from quorate.explore.verdict.causes import Operation
 from quorate.explore.verdict.findings import Event
 from quorate.faults.adapter import MALFORMED
 from quorate.faults.capture import Execution
+from quorate.faults.protocols.sql import Statement
 from quorate.faults.protocols.sql_request import SqlRequest
 
 _NOT_EXECUTED: Final = ("paused", "refused")
@@ -46,7 +47,7 @@ class Access:
         self.is_sql = isinstance(request, SqlRequest)
         if isinstance(request, SqlRequest):
             changes = [statement for statement in request.statements if statement.writes]
-            queries = [one for one in request.statements if one.tables and (not one.writes or "select" in one.names)]
+            queries = [one for one in request.statements if one.tables and (not one.writes or _has_query(one))]
             self.command = changes[0].command if changes else request.operation
             self.reads = {name.lower() for statement in queries for name in statement.names}
             self.writes = {table.lower() for statement in changes for table in statement.tables}
@@ -132,6 +133,12 @@ class Access:
                     equalities = _EQUALITY.findall(parts[1])
                     return {column: values[int(index)] for column, index in equalities if column not in assigned}
         return {}
+
+
+def _has_query(write: Statement) -> bool:
+    """Return whether a write reads other rows than those that it changes, through a subquery or a join."""
+    joins = {"UPDATE": {"from", "join"}, "DELETE": {"using", "join"}}.get(write.command, set())
+    return not write.names.isdisjoint({"select", *joins})
 
 
 def history_of(events: Sequence[Event]) -> list[Access]:

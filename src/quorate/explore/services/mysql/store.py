@@ -70,6 +70,9 @@ _FOREIGN_KEYS: Final = """
     SELECT table_name, referenced_table_name, delete_rule NOT IN ('RESTRICT', 'NO ACTION')
     FROM information_schema.referential_constraints WHERE constraint_schema {}
 """
+_UNIQUE: Final = """
+    SELECT table_name, column_name FROM information_schema.columns WHERE table_schema {} AND column_key = 'UNI'
+"""
 _NONTRANSACTIONAL: Final = """
     SELECT table_name FROM information_schema.tables
     WHERE table_schema {} AND engine IN ('MyISAM', 'MRG_MyISAM', 'Aria', 'MEMORY', 'CSV')
@@ -278,6 +281,7 @@ class MySqlStore(SqlStore):
             ),
             nontransactional=frozenset(name for (name,) in self._list(_NONTRANSACTIONAL)),
             columns=frozenset(" ".join(row[1:4]) for row in self._list(_COLUMNS)),
+            unique=frozenset((table, name) for table, name in self._list(_UNIQUE)),
         )
 
     def _tables(self) -> list[_Table]:

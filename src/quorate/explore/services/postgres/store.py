@@ -56,6 +56,12 @@ _FOREIGN_KEYS: Final = """
     SELECT child.relname::text, parent.relname::text, confdeltype NOT IN ('a', 'r')
     FROM pg_constraint JOIN pg_class child ON child.oid = conrelid JOIN pg_class parent ON parent.oid = confrelid
 """
+_UNIQUE: Final = """
+    SELECT relname::text, attname::text
+    FROM pg_index JOIN pg_class class ON class.oid = indrelid
+        JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0]
+    WHERE class.oid >= 16384 AND indisunique AND indnkeyatts = 1
+"""
 _ADVANCE_SEQUENCES: Final = """
     SELECT setval(seqrelid, least(%(first)s + mod(row_number() OVER () - 1, 1000) * 100000, seqmax), false)
     FROM pg_sequence
@@ -125,11 +131,14 @@ class PostgresStore(SqlStore):
             foreign_keys = [ForeignKey(*row) for row in await cursor.fetchall()]
             await cursor.execute(_ALL_COLUMNS)
             columns = frozenset(column for (column,) in await cursor.fetchall())
+            await cursor.execute(_UNIQUE)
+            unique = frozenset((table, name) for table, name in await cursor.fetchall())
         return Catalog(
             indirect_readers=frozenset(name for name, reads, _ in objects if reads),
             indirect_writers=frozenset(name for name, _, writes in objects if writes),
             foreign_keys=tuple(foreign_keys),
             columns=columns,
+            unique=unique,
         )
 
     async def advance_sequences(self) -> None:
