@@ -68,3 +68,21 @@ def test_two_schedulers_run_a_due_job_twice(job_table: Path) -> None:
     output = explore(job_table, 1, pause, CLAIM="SELECT 1 FROM jobs WHERE added < now() - interval '30 minutes'")
     assert "is 2, expected 1" in output
     assert re.search(r"except for these writes of timers: [^.]*redis INCR count", " ".join(output.split()))
+
+
+TOOL_WORKER = """
+import os, subprocess, time, redis
+keys = redis.from_url(os.environ["REDIS_URL"])
+while True:
+    if keys.rpop("jobs"):
+        subprocess.run(["sleep", "2"], env={"PATH": os.defpath})
+        keys.set("done", 1)
+    time.sleep(0.1)
+"""
+
+
+@pytest.mark.soak
+def test_skipped_silence_waits_for_a_child_with_the_real_clock(tmp_path: Path) -> None:
+    (tmp_path / "worker.py").write_text(TOOL_WORKER)
+    scenario = write(tmp_path, "python worker.py", "@ call LPUSH jobs a", "races = false")
+    assert "missing Redis key done" in explore(scenario, 1, replay(KILL_BEFORE, "redis SET done"))

@@ -96,6 +96,23 @@ def test_restore_fires_no_trigger_and_keeps_every_value(url: str) -> None:
     ]
 
 
+def test_a_query_locks_the_gap_where_a_restore_has_deleted_a_row(url: str) -> None:
+    async def restore() -> None:
+        store = MySqlStore(url)
+        try:
+            saved = await store.save()
+            execute(url, "INSERT INTO history (id) VALUES (77)").close()
+            await store.restore(saved)
+        finally:
+            await store.close()
+
+    asyncio.run(restore())
+    # Two transactions can lock one gap, but not one deleted record.
+    with closing(execute(url, "BEGIN")) as first, closing(execute(url, "BEGIN")) as second:
+        query = "SELECT * FROM history WHERE id = 77 FOR UPDATE NOWAIT"
+        assert [connection.cursor().execute(query) for connection in (first, second)] == [0, 0]
+
+
 def test_open_transaction_makes_the_store_busy_and_loses_no_trigger(url: str) -> None:
     async def run() -> Catalog:
         store = MySqlStore(url)

@@ -281,7 +281,9 @@ class Deployment:
     async def tick(self) -> None:
         """Let a little time pass. If nothing can happen before the next timer, move the clocks there."""
         clocks, is_silent = self.application.clocks, self._has_settled and self.silence >= waits.SETTLE
-        if clocks and is_silent and self.can_skip_silence and not self.application.waits_for_outsider:
+        may_skip = is_silent and self.can_skip_silence and not self.application.waits_for_outsider
+        # An app may just have started a child process that waits on the real clock.
+        if clocks and may_skip and all(map(self.application.has_live_clock, self.running)):
             self.clock.add_skipped(clocks.skip(min(self.silence, waits.SKIP_MAX)))
             await self._let_timers_run()
             return

@@ -20,6 +20,7 @@ from quorate.explore.application.web_client import WebRequest, send
 from quorate.explore.application.wiring import SharedResources, Wiring
 from quorate.explore.network.networks import Endpoint, Network
 from quorate.explore.scenario import Scenario
+from quorate.runtime.process.syscalls import read_procfs
 
 
 class LocalApplication:
@@ -49,6 +50,8 @@ class LocalApplication:
         self._clock = shared.clock
         self._ports_shared_at = 0.0
         self._commands: list[_LocalCommand] = []
+        self._live_clocks: dict[tuple[tuple[int, str], ...], bool] = {}
+        """The results of ``has_live_clock``, which reads large files, by the ids and names of a copy's processes."""
         self._bypasses = None if shared.isolation else BypassDetector(scenario.outside)
 
     @property
@@ -85,7 +88,11 @@ class LocalApplication:
 
     def has_live_clock(self, copy: Copy) -> bool:
         process = self.wiring.processes[copy.tap]
-        return self.clocks is not None and process.follows_clock() and self.clocks.is_loaded_by(process.pids())
+        programs = tuple((pid, read_procfs(f"{pid}/comm")) for pid in process.pids())
+        if programs not in self._live_clocks:
+            is_loaded = self.clocks is not None and self.clocks.is_loaded_by(process.pids())
+            self._live_clocks[programs] = is_loaded and process.follows_clock()
+        return self._live_clocks[programs]
 
     @property
     def signals_response(self) -> bool:

@@ -6,6 +6,7 @@ rewrites, drops their triggers, and creates them again.
 
 import asyncio
 import json
+import re
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -37,6 +38,15 @@ _DETACHED_INTERVAL: Final = 0.15
 """The seconds between two readings of ``_DETACHED``. InnoDB repeats its last result if it is read within 0.1 s."""
 _DETACHED_WAIT: Final = 5.0
 """The seconds for which a prepared transaction may still belong to a connection whose client has ended."""
+_PURGE: Final = re.compile(
+    r"Trx id counter (?P<next>\d+)\nPurge done for trx's n:o < (?P<done>\d+) .*state: (?P<state>.*)"
+)
+_PURGE_INTERVAL: Final = 0.005
+_PURGE_WAIT: Final = 5.0
+"""The seconds after which only an open snapshot can still delay the purge. It usually takes less than 0.1 s."""
+_INNODB: Final = (
+    "SELECT table_schema, table_name FROM information_schema.tables WHERE table_schema {} AND engine = 'InnoDB'"
+)
 _OWN_SCHEMAS: Final = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
 _SCHEMA_CHANGES: Final = """
     SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_create_table', 'Com_alter_table', 'Com_rename_table',
@@ -200,6 +210,7 @@ class MySqlStore(SqlStore):
         """Protects the connection, which the thread of a cancelled call may still be using."""
         self._schema_changes: object = None
         self._known_tables: list[_Table] = []
+        self._innodb_tables: set[tuple[str, ...]] = set()
 
     async def catalog(self) -> Catalog:
         return await self._run("read", self._catalog)
@@ -301,6 +312,7 @@ class MySqlStore(SqlStore):
                 for schema, name, kind in sorted(self._list(_TABLES))
                 if (schema, name) in columns
             ]
+            self._innodb_tables = set(self._list(_INNODB))
             self._schema_changes = changes
         return self._known_tables
 
@@ -341,9 +353,10 @@ class MySqlStore(SqlStore):
 
     def _restore(self, contents: Contents) -> None:
         self._roll_back_prepared()
+        present = self._rows()
         changed = [
             table
-            for table, rows in self._rows().items()
+            for table, rows in present.items()
             if _dump(table, rows) != contents.get(table.resource, b"") and table.resource not in self.spared_tables
         ]
         if not changed:
@@ -357,7 +370,29 @@ class MySqlStore(SqlStore):
                 self._execute(f"DELETE FROM {table.identifier}")
                 for statement in _inserts(table, contents.get(table.resource, b"")):
                     self._execute(statement)
+            commit_number = int(self._purge_status()["next"])
             self._execute("COMMIT")
+        if any(present[table] and (table.schema, table.name) in self._innodb_tables for table in changed):
+            self._wait_for_purge(commit_number)
+
+    def _purge_status(self) -> re.Match[str]:
+        status = _PURGE.search(self._execute("SHOW ENGINE INNODB STATUS")[0][2])
+        if status is None:
+            raise StoreError("cannot restore the data in MySQL: SHOW ENGINE INNODB STATUS does not show the purge")
+        return status
+
+    def _wait_for_purge(self, commit_number: int) -> None:
+        """Wait until InnoDB has removed the deleted records from its indexes.
+
+        Until then, a query locks such a record instead of the gap, which hides the deadlocks of gap locks.
+        """
+        deadline = time.monotonic() + _PURGE_WAIT
+        while time.monotonic() < deadline:
+            status = self._purge_status()
+            if int(status["done"]) > commit_number and "idle" in status["state"]:
+                return
+            time.sleep(_PURGE_INTERVAL)
+        raise StoreBusyError("cannot restore the data in MySQL: the application keeps a transaction open")
 
     def _drop_triggers(self, tables: Collection[_Table], undo: ExitStack) -> None:
         triggers = [
