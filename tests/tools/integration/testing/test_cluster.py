@@ -542,7 +542,8 @@ def test_the_fixtures_empty_the_cluster_and_report_its_faults(tmp_path: Path) ->
 
 
 def test_debug_logs_have_the_protocol_messages_without_their_data() -> None:
-    with Cluster(registry=3, log_level="debug") as cluster:
+    bridged = Registry(3, config={"zookeeper.curator_path": "/services"})
+    with Cluster(registry=bridged, log_level="debug") as cluster:
         url = f"http://{cluster.registry.consul.split(',')[0]}/v1"
         httpx.put(f"{url}/kv/confidential", content="confidential", timeout=TIMEOUT_S).raise_for_status()
         httpx.put(f"{url}/agent/service/register", json={"Name": "confidential"}, timeout=TIMEOUT_S).raise_for_status()
