@@ -358,7 +358,6 @@ def test_new_primary_does_not_confirm_a_decision_that_it_lacks(ledgers: Ledgers,
             assert cancelled.wait(TIMEOUT_S)  # The primary must first answer the query that cancelled the wait.
             database.fail_over()
 
-    database.query("create schema quorate authorization app")
     with PgBouncer(tmp_path / "pgbouncer", database, "transaction") as pooler:
         log, stable = Postgres("failing", pooler.conninfo, prepare_threshold=None), ledgers.participants()[1]
         with (

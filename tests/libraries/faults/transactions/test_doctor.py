@@ -117,6 +117,7 @@ def test_postgres_settings_and_privileges(bank: Bank, doctor: Doctor) -> None:
         bank.pg_run("drop user patient")
     assert doctor.says("warning", "timeouts", "statement_timeout is 4 s")
     assert doctor.says("warning", "privileges", "pg_read_all_stats")
+    assert doctor.says("error", "privileges", "grant select, insert, delete on quorate.quorate_txn")
     assert doctor.says("warning", "setup", "max_prepared_transactions is 64")
     assert doctor.holds("crash") is False
     doctor.examine(Postgres("orders", f"{bank.postgres.conninfo} options=-cdefault_transaction_read_only=on"))

@@ -6,6 +6,7 @@ from typing import Any
 
 from quorate.transactions.admin.doctor.report import ERROR, OK, WARNING, Checkup
 from quorate.transactions.admin.doctor.sql import Rows, add_warnings, check_timeouts, promise, rows_from, rows_on
+from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import PostgresParticipant
 from quorate.transactions.protocol.flow import Flow
@@ -46,8 +47,6 @@ def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout:
         checkup.add("replication", ERROR, f"the server is {state}, expected the writable primary")
         return
     yield from database.check_server()
-    if prepares:
-        yield from database.marks("doctor")  # This checks the privileges on their table.
     slots = int(settings["max_prepared_transactions"])
     few = f"max_prepared_transactions is {slots}, expected max_open ({database.max_open}) for each process"
     add_warnings(
@@ -60,9 +59,14 @@ def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout:
     synchronous = _check_replication(checkup, settings, (yield from rows_from(database.pool, _STANDBYS)))
     check_timeouts(checkup, {name: int(settings.get(name, 0)) / 1000 for name in _TIMEOUTS}, timeout)
     _check_pooler(checkup, database, pooled, recovery_pooled)
+    if prepares:
+        try:
+            yield from database.marks("doctor")
+        except ConfigurationError as error:
+            checkup.add("privileges", ERROR, str(error))
     ((sees, reads),) = yield from rows_from(database.pool, _PRIVILEGES)
     blind = "recovery's user lacks pg_read_all_stats, so the standbys' states and other users' statements are hidden"
-    add_warnings(checkup, "privileges", [] if sees == "true" else [blind], "recovery's user has all that it needs")
+    add_warnings(checkup, "privileges", [] if sees == "true" else [blind], "recovery's user has pg_read_all_stats")
     if reads != "true":
         # Do not warn, because granting this privilege would let the user read the whole data directory.
         message = "without EXECUTE on pg_read_file(text), recovery cannot check for losses after some failovers"
