@@ -26,6 +26,10 @@ class KafkaRoles(Kafka):
     def controllers(self) -> list[int]:
         return sorted(self._listed)
 
+    def _listens(self, node: int) -> bool:
+        """A broker refuses connections until a controller has accepted it, so its log must show that it waits."""
+        return super()._listens(node) or "BROKER_REGISTRATION" in self.output(node)
+
     def may_change_role(self, node: int) -> bool:
         """A dynamic quorum keeps a voter until a command removes it."""
         return node not in self._listed or (len(self._listed) > 1 and self._quorum is not Quorum.DYNAMIC)

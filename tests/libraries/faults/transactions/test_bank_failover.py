@@ -256,7 +256,7 @@ def test_cancelled_waits_do_not_count_as_replicated(ledgers: Ledgers, decisions:
     database = ledgers.database
     postgres = isinstance(database, ReplicatedPostgres)
     if postgres:
-        database.query("create schema quorate authorization app; alter role app set client_min_messages = error")
+        database.query("alter role app set client_min_messages = error")
     log, stable = ledgers.participants()
     with (
         Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT) as outside,

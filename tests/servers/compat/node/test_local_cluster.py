@@ -401,7 +401,7 @@ def test_folder_keeps_security_and_settings_until_they_are_unset(shell: Shell) -
 def test_all_addresses_get_a_warning_and_the_advertised_name(shell: Shell) -> None:
     words = ("--services", "kafka=1", "--bind", "0.0.0.0", "--advertise", BIND)
     done = shell.try_up(shell.root / "data", *words)
-    assert "warning: the client ports listen on 0.0.0.0. Except for Redis" in done.stderr
+    assert "warning: the client ports listen on 0.0.0.0, by default without authentication" in done.stderr
     (local,) = discovery.find().addresses("kafka")
     port = int(local.removeprefix("127.0.0.1:"))
     assert f"kafka {BIND}:{port}\n" in done.stdout

@@ -236,7 +236,7 @@ for path in root.rglob("[!_]*.py"):
 def test_no_other_module_needs_an_extra(installed: Installation) -> None:
     """The listed modules are imported under the helper, by Alembic, or for their driver's connections."""
     drivers = [f"transactions.connections.{name}" for name in ("aiomysql", "mysql", "postgres")]
-    drivers += [f"sql.{name}" for name in ("asyncmy", "asyncpg", "mysqlclient")]
+    drivers += [f"sql.{name}" for name in ("aiomysql_tls", "asyncmy", "asyncpg", "mysqlclient")]
     drivers += [f"sql.{name}" for name in ("aiomysql", "django", "psycopg", "psycopg2", "pymysql", "sqlalchemy")]
     failed = installed.run("python", "-W", "error", "-c", IMPORT_ALL).replace("quorate.", "").split()
     demos = [f"demos.{mechanism.demo}" for mechanism in MECHANISMS.values() if mechanism.client]
