@@ -120,7 +120,7 @@ def test_mysql_in_place_of_mariadb(seeds: range) -> None:
         assert not SIMULATION.run(seed, {"mysql": True, "kafka": False}).failure, seed
 
 
-@few_or_many("seeds", (3, 7, 9, 19, 72), range(25, 42))
+@few_or_many("seeds", (3, 7, 9, 10, 19, 28, 72), range(25, 42))
 def test_recovery_with_an_empty_or_old_log(seeds: Sequence[int]) -> None:
     """With seeds 3 and 19, recovery finds orphans."""
     orphaned = 0
