@@ -54,5 +54,5 @@ These terms describe the results:
 - A **gap** is something that the search should have tested but could not, so the search is incomplete. A **limit** is
   something that the search leaves out on purpose.
 
-The ``recorded`` package defines the terms for recorded HTTP traffic.
+The ``requests`` package defines the terms for recorded HTTP traffic.
 """

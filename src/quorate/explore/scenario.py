@@ -155,7 +155,7 @@ class Scenario:
     timeout: float
     ignore: Sequence[str]
     accept: Sequence[str]
-    """The lines of the harmless findings and doubts: see ``known_findings``."""
+    """The lines of the harmless findings and doubts: see ``explain.known_findings``."""
     outside: Sequence[tuple[str, int]]
     """A shell pattern for the host, and the port, of each further server that the apps may use."""
     outside_sockets: Sequence[str]

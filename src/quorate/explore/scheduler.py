@@ -10,17 +10,17 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence, Set
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from quorate.explore import plan
 from quorate.explore.application.idle import now
-from quorate.explore.events import Cleared, Confirmed, Progressed, SearchEvent, Suspected
-from quorate.explore.examination import RUN_ERRORS, Examination, untried
-from quorate.explore.experiment import Experiment
-from quorate.explore.known_findings import Known
-from quorate.explore.oracle import Oracle
-from quorate.explore.runner import Runner
-from quorate.explore.selection import Selection
-from quorate.explore.verdict.findings import ExperimentOutcome, Result, Severity, Verdict
-from quorate.explore.workload import Workload
+from quorate.explore.application.workload import Workload
+from quorate.explore.explain.findings import ExperimentOutcome, Result, Severity, Verdict
+from quorate.explore.explain.known_findings import Known
+from quorate.explore.plan import order
+from quorate.explore.plan.selection import Selection
+from quorate.explore.reports.events import Cleared, Confirmed, Progressed, SearchEvent, Suspected
+from quorate.explore.run.examination import RUN_ERRORS, Examination, untried
+from quorate.explore.run.experiment import Experiment
+from quorate.explore.run.oracle import Oracle
+from quorate.explore.run.runner import Runner
 
 _START_PAYBACK: Final = 3
 """The factor by which the remaining work must exceed a runner's start. A new runner must also record its own runs."""
@@ -56,7 +56,7 @@ class Source(NamedTuple):
 
     name: str
     prepare: Callable[[Runner], Awaitable[Batch | None]]
-    subjects: Set[plan.Subject]
+    subjects: Set[order.Subject]
     """The parts of the application that its races may test."""
     has_faults: bool = False
     is_pair: bool = False
@@ -69,7 +69,7 @@ class _Entry(NamedTuple):
 
     @property
     def priority(self) -> tuple[int, ...]:
-        return plan.priority(self.experiment, self.oracle.case.profile.polled)
+        return order.priority(self.experiment, self.oracle.case.profile.polled)
 
 
 @dataclass
@@ -109,7 +109,7 @@ class Scheduler:
         self._unconfirmed: list[tuple[Examination, ExperimentOutcome]] = []
         self._prepared_sources = 0
         self._shown_properties: set[Hashable] = set()
-        self._raced: set[plan.Subject] = set()
+        self._raced: set[order.Subject] = set()
         self._pair_yields: Counter[bool] = Counter()
         """The number of prepared pairs that have given races, and of those that have not."""
         self._work: dict[Runner, _Entry | Source] = {}
@@ -202,13 +202,13 @@ class Scheduler:
             self.sources.remove(work)
         else:
             self._queue.remove(work)
-            self._raced |= plan.subjects(work.experiment) if work.experiment.kind.is_race else set()
+            self._raced |= order.subjects(work.experiment) if work.experiment.kind.is_race else set()
         return work
 
     def _first_race(self, runner: Runner) -> _Entry | Source | None:
         """Return a race for a part of the application that has had none yet, or else a source that may have one."""
         races = [entry for entry in self._queue if entry.experiment.kind.is_race]
-        first_races = [race for race in races if not plan.subjects(race.experiment) <= self._raced]
+        first_races = [race for race in races if not order.subjects(race.experiment) <= self._raced]
         if first_races:
             return _best(first_races, runner)
         covered = self._raced.union(*(work.subjects for work in self._work.values() if isinstance(work, Source)))

@@ -16,32 +16,34 @@ from typing import Final
 
 from quorate.common import internal_errors
 from quorate.errors import QuorateError, UsageError
-from quorate.explore import coverage, plan, waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.application.idle import now
 from quorate.explore.application.interface import Application
+from quorate.explore.application.secrets import Secrets
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.case import Case, LateWorkError, Profile
-from quorate.explore.events import SearchEvent, StageStarted
-from quorate.explore.known_findings import Known
-from quorate.explore.language import tr
+from quorate.explore.application.workload import AppTraits, Schedule
+from quorate.explore.cases.traffic import TrafficCases
+from quorate.explore.common import waits
+from quorate.explore.common.language import tr
+from quorate.explore.common.tasks import together
+from quorate.explore.explain.findings import Result
+from quorate.explore.explain.known_findings import Known
+from quorate.explore.judge.noise import Noise
 from quorate.explore.learn import idle_work, restarts, survey, timers
-from quorate.explore.oracle import Oracle
-from quorate.explore.recorded import archive
-from quorate.explore.recorded.cases import TrafficCases
-from quorate.explore.recorded.kinds import RecordedTraffic, classify
-from quorate.explore.recorded.recorder import Recorder
-from quorate.explore.runner import Runner, RunnerSettings
+from quorate.explore.plan import order
+from quorate.explore.plan.selection import Selection
+from quorate.explore.reports import coverage
+from quorate.explore.reports.events import SearchEvent, StageStarted
+from quorate.explore.requests import archive
+from quorate.explore.requests.kinds import RecordedTraffic, classify
+from quorate.explore.requests.recorder import Recorder
+from quorate.explore.requests.senders import record_sources
+from quorate.explore.run.case import Case, LateWorkError, Profile
+from quorate.explore.run.oracle import Oracle
+from quorate.explore.run.runner import Runner, RunnerSettings
 from quorate.explore.scenario import Scenario
 from quorate.explore.scheduler import Batch, Limits, Scheduler, Source
-from quorate.explore.secrets import Secrets
-from quorate.explore.selection import Selection
-from quorate.explore.sources.senders import record_sources
-from quorate.explore.tasks import together
-from quorate.explore.verdict.findings import Result
-from quorate.explore.verdict.noise import Noise
-from quorate.explore.workload import AppTraits, Schedule
 from quorate.runtime.loop import log_failure
 
 _RECORDING_SHARE: Final = 1 / 3
@@ -255,7 +257,7 @@ class Search:
         learned = await restarts.learn(runners[0])
         case.profile = replace(case.profile, restarts=learned)
         await timers.learn_housekeeping(runners, oracle.noise, surveyed)
-        experiments = partial(plan.experiments, apps=surveyed.apps, races=self._scenario.races)
+        experiments = partial(order.experiments, apps=surveyed.apps, races=self._scenario.races)
         scheduler.add(Batch(oracle, experiments(surveyed.workloads), surveyed.workloads))
         probe = timers.TimerProbe(oracle, surveyed)
 
@@ -267,7 +269,7 @@ class Search:
         if runners[0].can_pass_time and case.profile.recovering_apps:
             name = "Work that a timer starts. Set later = false to do without it. With a later clock"
             schedules = [(), *(workload.schedule for workload in surveyed.workloads)]
-            subjects = {plan.Subject("timers", app) for app in case.profile.recovering_apps}
+            subjects = {order.Subject("timers", app) for app in case.profile.recovering_apps}
             scheduler.sources.extend(Source(name, partial(probe_timers, schedule), subjects) for schedule in schedules)
 
     # ---- Recorded traffic

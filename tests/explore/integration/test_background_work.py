@@ -8,11 +8,11 @@ import pytest
 from tests.explore.support.scenarios import QUICK, explore, http_server, replay, write
 from tests.support.databases import why_no_postgres
 
+from quorate.explore.application.workload import Later
 from quorate.explore.experiments.failed_request import REFUSAL
 from quorate.explore.experiments.kill import KILL_BEFORE
 from quorate.explore.experiments.race import PAUSE
 from quorate.explore.experiments.sigterm import SIGTERM
-from quorate.explore.workload import Later
 from quorate.runtime.process import faketime
 
 pytestmark = pytest.mark.slow

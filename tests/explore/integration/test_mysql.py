@@ -19,7 +19,7 @@ from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings
 from tests.support import databases
 from tests.support.clusters import running_cluster
 
-from quorate.explore.footprints import Catalog, ForeignKey
+from quorate.explore.common.footprints import Catalog, ForeignKey
 from quorate.explore.services.mysql.store import MySqlStore
 from quorate.explore.services.store import StoreBusyError
 from quorate.testing import Cluster

@@ -13,7 +13,7 @@ from tests.support import snippets
 from tests.support.databases import why_no_postgres
 from tests.support.processes import ROOT
 
-from quorate.explore.verdict.advice import ADVICE
+from quorate.explore.explain.advice import ADVICE
 
 RECIPES = ROOT / "examples/recipes"
 PAGE = snippets.DOCS / "testing/recipes.md"

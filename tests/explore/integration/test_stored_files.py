@@ -9,8 +9,8 @@ import pytest
 from tests.explore.support.scenarios import QUICK, explore
 
 from quorate.errors import NewerFormatError
-from quorate.explore import known_findings
-from quorate.explore.recorded import archive
+from quorate.explore.explain import known_findings
+from quorate.explore.requests import archive
 
 STORED = Path(__file__).with_name("stored")
 

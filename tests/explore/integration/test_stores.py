@@ -15,7 +15,9 @@ from kazoo.client import KazooClient
 from tests.support.clusters import running_cluster
 from tests.support.limits import TIMEOUT_S
 
-from quorate.explore.footprints import ForeignKey
+from quorate.explore.common.footprints import ForeignKey
+from quorate.explore.judge.comparison import changes_between
+from quorate.explore.judge.noise import Noise
 from quorate.explore.reports.text import describe
 from quorate.explore.services.consul import ConsulStore
 from quorate.explore.services.kafka import KafkaStore
@@ -24,8 +26,6 @@ from quorate.explore.services.redis import RedisStore
 from quorate.explore.services.store import SqlStore, Store, StoreBusyError
 from quorate.explore.services.store_set import PlacedStore, StoreSet
 from quorate.explore.services.zookeeper import ZooKeeperStore
-from quorate.explore.verdict.comparison import changes_between
-from quorate.explore.verdict.noise import Noise
 from quorate.testing import Cluster, Kafka, Registry, ZooKeeper
 
 pytestmark = pytest.mark.slow

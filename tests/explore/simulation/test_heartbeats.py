@@ -9,7 +9,7 @@ from tests.explore.support import programs
 from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Code, Program, Simulation
 
-from quorate.explore.verdict.findings import Result
+from quorate.explore.explain.findings import Result
 
 ORDERS = Program({"order": programs.enqueue})
 

@@ -10,7 +10,7 @@ from tests.explore.support import programs
 from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Code, Program, Simulation
 
-from quorate.explore.verdict.findings import Verdict
+from quorate.explore.explain.findings import Verdict
 
 ORDERS = Program({"order": programs.enqueue})
 

@@ -10,7 +10,7 @@ import pytest
 from tests.explore.support import programs
 from tests.explore.support.simulation import Program, Simulation
 
-from quorate.explore.verdict.findings import Result, Verdict
+from quorate.explore.explain.findings import Result, Verdict
 
 TRACES = Path(__file__).with_name("traces")
 ORDERS = Program({"order": programs.enqueue})

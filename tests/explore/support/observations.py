@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from uuid import UUID
 
-from quorate.explore.data import ActionResult, DataEntry, EntryKind, Observation
-from quorate.explore.verdict.comparison import Checker
-from quorate.explore.verdict.noise import Noise, Writes
-from quorate.explore.verdict.tolerances import Tolerance
+from quorate.explore.common.data import ActionResult, DataEntry, EntryKind, Observation
+from quorate.explore.judge.comparison import Checker
+from quorate.explore.judge.noise import Noise, Writes
+from quorate.explore.judge.tolerances import Tolerance
 
 A, B, C, D = (str(UUID(int=number)) for number in range(4))
 

@@ -12,10 +12,10 @@ from pathlib import Path
 
 from tests.support.processes import PACKAGES, ROOT
 
-from quorate.explore.experiment import Experiment, ExperimentKind
-from quorate.explore.footprints import Footprint
+from quorate.explore.application.workload import Point, Schedule, Step
+from quorate.explore.common.footprints import Footprint
 from quorate.explore.network.namespaces import Namespaces
-from quorate.explore.workload import Point, Schedule, Step
+from quorate.explore.run.experiment import Experiment, ExperimentKind
 
 EXPLORE = (sys.executable, "-m", "quorate", "explore")
 QUICK = "quiet = 0.2\nlater = false\n"

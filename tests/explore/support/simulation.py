@@ -22,14 +22,14 @@ from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.application.traffic import Injection, Locate, Tap, Traffic
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.data import DataEntry, EntryKind
-from quorate.explore.footprints import Catalog
-from quorate.explore.recorded.kinds import RecordedTraffic, RequestKind, Sample
-from quorate.explore.runner import RunnerSettings
+from quorate.explore.common.data import DataEntry, EntryKind
+from quorate.explore.common.footprints import Catalog
+from quorate.explore.explain.findings import Result
+from quorate.explore.requests.kinds import RecordedTraffic, RequestKind, Sample
+from quorate.explore.run.runner import RunnerSettings
 from quorate.explore.scenario import App, Scenario
 from quorate.explore.search import Options, Search
 from quorate.explore.services.messages import MessageStore
-from quorate.explore.verdict.findings import Result
 from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.request import RequestOutcome
 

@@ -4,13 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
-from quorate.explore.footprints import Footprint
+from quorate.explore.application.events import Event, Operation, Role
+from quorate.explore.application.workload import Point, Step
+from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.common.footprints import Footprint
+from quorate.explore.explain.anomalies import FaultFree, explain
+from quorate.explore.explain.causes import Anomaly
+from quorate.explore.explain.findings import ExperimentOutcome, Verdict
 from quorate.explore.stacks.frames import CallSite, Frame
-from quorate.explore.verdict.anomalies import FaultFree, explain
-from quorate.explore.verdict.causes import Anomaly, Operation, Role
-from quorate.explore.verdict.findings import Event, ExperimentOutcome, Verdict
-from quorate.explore.workload import Point, Step
 from quorate.faults.capture import Capture, Execution, Prepared
 from quorate.faults.protocols.sql import analyze
 from quorate.faults.protocols.sql_request import SqlRequest

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 from tests.explore.support.observations import A, B, C, D, excuses, key, row, run, signature, trained
 
-from quorate.explore.data import ActionResult, DataEntry, EntryKind, Observation
+from quorate.explore.common.data import ActionResult, DataEntry, EntryKind, Observation
+from quorate.explore.judge.tolerances import Tolerance
 from quorate.explore.services.messages import call, mail
-from quorate.explore.verdict.tolerances import Tolerance
 
 NEW, PAID, MAIL = row("orders", id=1, paid=0), row("orders", id=1, paid=1), call("POST", "/mail", A, b"to=ann")
 

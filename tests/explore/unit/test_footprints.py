@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.explore.footprints import Catalog, ForeignKey, merged, stable_name
+from quorate.explore.common.footprints import Catalog, ForeignKey, merged, stable_name
 from quorate.explore.services import footprint_of
 from quorate.faults.protocols import mysql_sql
 from quorate.faults.protocols import postgres_wire as wire

@@ -9,26 +9,27 @@ from string import Formatter
 from tests.support.processes import ROOT
 
 from quorate.common.text_table import display_width
-from quorate.explore import plan
+from quorate.explore.application.events import Role
 from quorate.explore.application.executables import FIXED_CLOCK
 from quorate.explore.application.traffic import PAUSE, PAUSE_COMMIT
-from quorate.explore.data import ChangeKind, EntryKind
-from quorate.explore.experiment import Experiment, ExperimentKind
-from quorate.explore.footprints import Footprint
-from quorate.explore.language import LANGUAGE, chinese
+from quorate.explore.application.workload import Later, Point, Step
+from quorate.explore.common.data import ChangeKind, EntryKind
+from quorate.explore.common.footprints import Footprint
+from quorate.explore.common.language import LANGUAGE, chinese
+from quorate.explore.explain.advice import ADVICE
+from quorate.explore.explain.causes import Anomaly
+from quorate.explore.explain.findings import Severity, Verdict
+from quorate.explore.judge.tolerances import Tolerance
+from quorate.explore.plan import order
 from quorate.explore.reports.layout import wrapped
-from quorate.explore.verdict.advice import ADVICE
-from quorate.explore.verdict.causes import Anomaly, Role
-from quorate.explore.verdict.findings import Severity, Verdict
-from quorate.explore.verdict.tolerances import Tolerance
-from quorate.explore.workload import Later, Point, Step
+from quorate.explore.run.experiment import Experiment, ExperimentKind
 from quorate.runtime.process.faketime import MISSING
 
 PACKAGE = ROOT / "src/quorate/explore"
 
 
 def kinds() -> list[ExperimentKind]:
-    modules = vars(plan.kinds).values()  # type: ignore[attr-defined]
+    modules = vars(order.kinds).values()  # type: ignore[attr-defined]
     values = [value for module in modules for value in getattr(module, "__dict__", {}).values()]
     return [value for value in values if isinstance(value, ExperimentKind)]
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 from tests.explore.support.observations import A, B, C, D, key, row, run, signature, trained
 
-from quorate.explore.data import DataEntry, EntryKind, Observation
+from quorate.explore.common.data import DataEntry, EntryKind, Observation
+from quorate.explore.judge.noise import Noise
 from quorate.explore.services.messages import call
-from quorate.explore.verdict.noise import Noise
 
 NEW, PAID = row("orders", id=1, paid=0), row("orders", id=1, paid=1)
 

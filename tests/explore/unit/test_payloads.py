@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.explore.support.observations import B
 
-from quorate.explore import payloads
+from quorate.explore.common import payloads
 
 
 @pytest.mark.parametrize(

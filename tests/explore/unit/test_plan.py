@@ -2,15 +2,15 @@
 
 import pytest
 
-from quorate.explore.experiment import Experiment, ExperimentKind
+from quorate.explore.application.workload import OCCURRENCES, AppTraits, Point, Step, Workload
+from quorate.explore.common.footprints import Footprint
 from quorate.explore.experiments.expiry import EXPIRY
 from quorate.explore.experiments.failed_request import LOST_RESPONSE, REFUSAL
 from quorate.explore.experiments.kill import KILL_AFTER, KILL_BEFORE
 from quorate.explore.experiments.race import PAUSE, PAUSE_COMMIT, PAUSE_RESPONSE
 from quorate.explore.experiments.sigterm import SIGTERM
-from quorate.explore.footprints import Footprint
-from quorate.explore.plan import experiments
-from quorate.explore.workload import OCCURRENCES, AppTraits, Point, Step, Workload
+from quorate.explore.plan.order import experiments
+from quorate.explore.run.experiment import Experiment, ExperimentKind
 from quorate.faults.request import Request
 
 WEB_APP, WORKER = AppTraits(), AppTraits(is_web_app=False, works_in_background=True)

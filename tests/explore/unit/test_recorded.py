@@ -7,20 +7,21 @@ from pathlib import Path
 import pytest
 
 from quorate.errors import UsageError
-from quorate.explore import known_findings
 from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
-from quorate.explore.experiment import Experiment
+from quorate.explore.application.workload import AppTraits, Point, Step, Workload
+from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.common.footprints import Footprint
 from quorate.explore.experiments.race import PAUSE, races_between
-from quorate.explore.footprints import Footprint
-from quorate.explore.recorded import archive, pairs, reduction
-from quorate.explore.recorded.kinds import classify
-from quorate.explore.recorded.recorder import RecordedRequest
-from quorate.explore.selection import Selection
-from quorate.explore.verdict.findings import ExperimentOutcome, Result, Verdict
-from quorate.explore.verdict.ranking import severity_of
-from quorate.explore.workload import AppTraits, Point, Step, Workload
+from quorate.explore.explain import known_findings
+from quorate.explore.explain.findings import ExperimentOutcome, Result, Verdict
+from quorate.explore.explain.ranking import severity_of
+from quorate.explore.plan import reduction
+from quorate.explore.plan.selection import Selection
+from quorate.explore.requests import archive, pairs
+from quorate.explore.requests.kinds import classify
+from quorate.explore.requests.recorder import RecordedRequest
+from quorate.explore.run.experiment import Experiment
 
 
 def row(table: str, **fields: object) -> DataEntry:

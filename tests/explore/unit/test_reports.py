@@ -11,18 +11,19 @@ import pytest
 from tests.support.processes import ROOT
 
 from quorate.cli.commands.explore import exit_status
-from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
-from quorate.explore.known_findings import Known, lines_of
-from quorate.explore.language import LANGUAGE
+from quorate.explore.application.events import Event, Operation, Role
+from quorate.explore.application.workload import Point
+from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.common.language import LANGUAGE
+from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.causes import Anomaly, Cause
+from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result, Severity, Verdict
+from quorate.explore.explain.known_findings import Known, lines_of
+from quorate.explore.judge.tolerances import Excuse, Tolerance
 from quorate.explore.reports import html, json_report, junit, sarif, text
 from quorate.explore.reports.diagram import diagram_of
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.stacks.frames import CallSite, Frame, Framework
-from quorate.explore.verdict.advice import fix_for
-from quorate.explore.verdict.causes import Anomaly, Cause, Operation, Role
-from quorate.explore.verdict.findings import Event, ExperimentOutcome, Finding, Result, Severity, Verdict
-from quorate.explore.verdict.tolerances import Excuse, Tolerance
-from quorate.explore.workload import Point
 from quorate.faults.request import Request
 
 pytestmark = pytest.mark.slow

@@ -6,17 +6,17 @@ from dataclasses import replace
 import pytest
 
 from quorate.explore.application.apps import with_output
-from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
-from quorate.explore.events import Confirmed, Suspected
+from quorate.explore.application.events import Event, Operation, Role
+from quorate.explore.application.secrets import Secrets
+from quorate.explore.application.workload import Point
+from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.explain.findings import ExperimentOutcome, Result, Verdict
 from quorate.explore.reports import html, json_report, junit, sarif
+from quorate.explore.reports.events import Confirmed, Suspected
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
-from quorate.explore.secrets import Secrets
 from quorate.explore.services import messages
 from quorate.explore.stacks.frames import CallSite, Frame
-from quorate.explore.verdict.causes import Operation, Role
-from quorate.explore.verdict.findings import Event, ExperimentOutcome, Result, Verdict
-from quorate.explore.workload import Point
 from quorate.faults.request import Request
 
 

@@ -9,11 +9,11 @@ import pytest
 from quorate.errors import UsageError
 from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.sources import openapi
-from quorate.explore.sources.har import Replacements, SavedResponse
-from quorate.explore.sources.known_ids import KnownIds
-from quorate.explore.sources.login import header_candidates, verified_login
-from quorate.explore.sources.plugins.quorate_sampling import routes_of
+from quorate.explore.requests import openapi
+from quorate.explore.requests.har import Replacements, SavedResponse
+from quorate.explore.requests.known_ids import KnownIds
+from quorate.explore.requests.login import header_candidates, verified_login
+from quorate.explore.requests.plugins.quorate_sampling import routes_of
 
 DOCUMENT = b"""
 swagger: "2.0"

@@ -6,10 +6,10 @@ import pytest
 from tests.explore.support.observations import A, B, excuses, key, row, run, signature, trained
 from tests.support.processes import ROOT
 
-from quorate.explore.data import ActionResult, DataEntry, EntryKind, Observation
+from quorate.explore.common.data import ActionResult, DataEntry, EntryKind, Observation
+from quorate.explore.judge.comparison import Checker
+from quorate.explore.judge.tolerances import Tolerance
 from quorate.explore.services.messages import call
-from quorate.explore.verdict.comparison import Checker
-from quorate.explore.verdict.tolerances import Tolerance
 
 NEW, PAID = row("orders", id=1, paid=0), row("orders", id=1, paid=1)
 POST = call("POST", "/ship", None, b"")

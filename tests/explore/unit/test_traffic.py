@@ -4,9 +4,9 @@ from tests.explore.support.virtual_time import run_virtually
 
 from quorate.explore.application.idle import IdleClock
 from quorate.explore.application.traffic import Call, Signature, Tap, Traffic
-from quorate.explore.footprints import Footprint
+from quorate.explore.application.workload import Point
+from quorate.explore.common.footprints import Footprint
 from quorate.explore.services.messages import MessageStore
-from quorate.explore.workload import Point
 from quorate.faults.request import Request, RequestOutcome
 
 

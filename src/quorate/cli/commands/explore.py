@@ -25,20 +25,20 @@ from quorate.cluster.description import ClusterDescription, Producer
 from quorate.cluster.services import mysql
 from quorate.cluster.uniform.producer import UniformCluster
 from quorate.errors import QuorateError, UsageError
-from quorate.explore import known_findings
 from quorate.explore.application.launcher import Launcher
+from quorate.explore.common.language import LANGUAGE, LANGUAGES
+from quorate.explore.explain import known_findings
+from quorate.explore.explain.findings import Result, Verdict
 from quorate.explore.init import downloads
-from quorate.explore.language import LANGUAGE, LANGUAGES
-from quorate.explore.recorded import archive
-from quorate.explore.recorded.kinds import RecordedTraffic
+from quorate.explore.plan.selection import Selection
 from quorate.explore.reports import html, json_report, junit, sarif
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
-from quorate.explore.runner import RunnerSettings
+from quorate.explore.requests import archive
+from quorate.explore.requests.kinds import RecordedTraffic
+from quorate.explore.run.runner import RunnerSettings
 from quorate.explore.scenario import LATER_MAX, Scenario, load
 from quorate.explore.search import Options, Search
-from quorate.explore.selection import Selection
-from quorate.explore.verdict.findings import Result, Verdict
 from quorate.runtime.process import syscalls
 
 _UNSETTLED: Final = 3

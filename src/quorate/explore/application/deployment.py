@@ -11,11 +11,11 @@ from functools import partial
 from itertools import pairwise
 from typing import Final
 
-from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError, with_output
 from quorate.explore.application.idle import LONG_TICK, SHORT_TICKS, TICK
 from quorate.explore.application.interface import Application, Copy
-from quorate.explore.language import tr
+from quorate.explore.common import waits
+from quorate.explore.common.language import tr
 from quorate.explore.scenario import App, Scenario
 
 _DEATHS_MAX: Final = 5

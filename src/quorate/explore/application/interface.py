@@ -13,8 +13,8 @@ from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.application.traffic import Locate, Tap, Traffic
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.data import DataEntry
-from quorate.explore.footprints import Catalog
+from quorate.explore.common.data import DataEntry
+from quorate.explore.common.footprints import Catalog
 from quorate.explore.scenario import App
 from quorate.explore.services.store import Contents
 from quorate.explore.services.store_set import PlacedStore

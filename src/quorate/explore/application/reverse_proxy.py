@@ -12,8 +12,8 @@ from typing import Final
 import h11
 
 from quorate.common.environment import Handler, Listener
-from quorate.explore import payloads
-from quorate.explore.data import DataEntry, EntryKind
+from quorate.explore.common import payloads
+from quorate.explore.common.data import DataEntry, EntryKind
 from quorate.explore.network.networks import HOST, Endpoint, Network
 from quorate.faults.forwarder import Address, Forwarder, Rewriter
 from quorate.faults.protocols.http import SAFE_METHODS

@@ -18,8 +18,8 @@ from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.live_clock import LocalClocks
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.application.web_client import relocate
-from quorate.explore.data import DataEntry
-from quorate.explore.footprints import Catalog
+from quorate.explore.common.data import DataEntry
+from quorate.explore.common.footprints import Catalog
 from quorate.explore.network.gateway import Gateway
 from quorate.explore.network.names import Names
 from quorate.explore.network.networks import ANY_HOST, HOST

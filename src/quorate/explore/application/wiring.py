@@ -13,6 +13,7 @@ from quorate.cluster.data_dir import unavailable_reason
 from quorate.common.address import join_host_port
 from quorate.errors import UsageError
 from quorate.explore.application.apps import AppProcess
+from quorate.explore.application.events import ANY_APP
 from quorate.explore.application.interface import Copy
 from quorate.explore.application.jvm import UnpackedJar
 from quorate.explore.application.live_clock import LocalClocks
@@ -30,7 +31,6 @@ from quorate.explore.scenario import App, Scenario
 from quorate.explore.services import SERVICES
 from quorate.explore.stacks.processes import with_hook
 from quorate.explore.stacks.project import SourceFiles
-from quorate.explore.verdict.findings import ANY_APP
 from quorate.faults.forwarder import Address, Forwarder
 from quorate.faults.policy import FaultPolicy
 from quorate.faults.proxy import Proxy

@@ -3,16 +3,18 @@
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.explore import waits
-from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.application.workload import Workload
+from quorate.explore.common import waits
+from quorate.explore.common.language import tr
 from quorate.explore.experiments.race import compete
-from quorate.explore.language import tr
-from quorate.explore.run import Run
-from quorate.explore.workload import Workload
+from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.run.run import Run
 
 
 class Expiry(ExperimentKind):
     """Lets another process take over a lock or a partition, while the frozen one still trusts its session."""
+
+    expires_session = True
 
     @classmethod
     def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:

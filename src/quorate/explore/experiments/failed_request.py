@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.explore import waits
 from quorate.explore.application.traffic import Injection
-from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.application.workload import Workload
+from quorate.explore.common import waits
 from quorate.explore.experiments.kill import KILL_AFTER, KILL_BEFORE
-from quorate.explore.run import Run
-from quorate.explore.workload import Workload
+from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.run.run import Run
 from quorate.faults import kinds
 
 

@@ -7,16 +7,16 @@ the committed data is what a crash would leave. The search saves it, lets the re
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.explore import waits
 from quorate.explore.application.idle import TICK
 from quorate.explore.application.interface import Copy
-from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
-from quorate.explore.footprints import union
-from quorate.explore.language import tr
-from quorate.explore.run import ImitationError, Run
+from quorate.explore.application.workload import Workload
+from quorate.explore.common import waits
+from quorate.explore.common.footprints import union
+from quorate.explore.common.language import tr
+from quorate.explore.explain.findings import route_of
+from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.run.run import ImitationError, Run
 from quorate.explore.services.store import StoreError
-from quorate.explore.verdict.findings import route_of
-from quorate.explore.workload import Workload
 
 
 class Kill(ExperimentKind):

@@ -10,11 +10,11 @@ from typing import Final
 
 from quorate.explore.application import traffic
 from quorate.explore.application.deployment import SecondCopyError
-from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
-from quorate.explore.footprints import Footprint, union
-from quorate.explore.run import Run
+from quorate.explore.application.workload import OCCURRENCES, AppTraits, Later, Step, Workload
+from quorate.explore.common.footprints import Footprint, union
+from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.run.run import Run
 from quorate.explore.services import SQL_SERVICES
-from quorate.explore.workload import OCCURRENCES, AppTraits, Later, Step, Workload
 
 
 class Race(ExperimentKind):

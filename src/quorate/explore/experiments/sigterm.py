@@ -3,9 +3,9 @@
 from collections.abc import Hashable, Iterator
 from typing import Final
 
-from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
-from quorate.explore.run import Run
-from quorate.explore.workload import Workload
+from quorate.explore.application.workload import Workload
+from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.run.run import Run
 
 
 class Sigterm(ExperimentKind):

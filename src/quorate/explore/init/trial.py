@@ -7,19 +7,19 @@ from typing import Final
 
 from quorate.cluster.description import ClusterDescription
 from quorate.errors import UsageError
-from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.application.idle import now
 from quorate.explore.application.launcher import Launcher
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.case import Case, Profile
+from quorate.explore.common import waits
 from quorate.explore.learn import idle_work
-from quorate.explore.recorded.recorder import Recorder
-from quorate.explore.runner import Runner, RunnerSettings
+from quorate.explore.requests import openapi
+from quorate.explore.requests.recorder import Recorder
+from quorate.explore.requests.senders import record_sources
+from quorate.explore.run.case import Case, Profile
+from quorate.explore.run.runner import Runner, RunnerSettings
 from quorate.explore.scenario import Scenario
-from quorate.explore.sources import openapi
-from quorate.explore.sources.senders import record_sources
 
 _DOCUMENT_PATHS: Final = (
     *("/openapi.json", "/v3/api-docs", "/v2/api-docs", "/swagger.json", "/swagger/doc.json", "/api-json", "/docs/json"),

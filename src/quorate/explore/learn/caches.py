@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from os.path import commonprefix
 
-from quorate.explore.data import DataEntry, EntryKind
-from quorate.explore.oracle import Oracle
-from quorate.explore.runner import Recording, Runner
-from quorate.explore.verdict.noise import Noise, key_family
-from quorate.explore.workload import Workload, effects_of
+from quorate.explore.application.workload import Workload, effects_of
+from quorate.explore.common.data import DataEntry, EntryKind
+from quorate.explore.judge.noise import Noise, key_family
+from quorate.explore.run.oracle import Oracle
+from quorate.explore.run.runner import Recording, Runner
 
 
 async def learn(runner: Runner, oracle: Oracle, alone: Recording) -> None:

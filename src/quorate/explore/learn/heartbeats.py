@@ -9,10 +9,10 @@ the next heartbeat. The search therefore compares with a control run, which has 
 from functools import partial
 from itertools import pairwise
 
-from quorate.explore import waits
 from quorate.explore.application.traffic import Signature, Trace, Traffic
-from quorate.explore.runner import Runner
-from quorate.explore.workload import Point, effects_of
+from quorate.explore.application.workload import Point, effects_of
+from quorate.explore.common import waits
+from quorate.explore.run.runner import Runner
 
 
 async def find(runner: Runner, first: Trace, second: Trace, duration: float) -> frozenset[Signature]:

@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from quorate.explore import waits
 from quorate.explore.application.deployment import Deployment
-from quorate.explore.case import Profile
-from quorate.explore.footprints import union
+from quorate.explore.common import waits
+from quorate.explore.common.footprints import union
+from quorate.explore.run.case import Profile
 
 
 async def start(deployment: Deployment, reset: str) -> None:

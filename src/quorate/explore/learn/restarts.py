@@ -14,15 +14,15 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from quorate.explore import payloads
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.traffic import Call
-from quorate.explore.case import Restarts
-from quorate.explore.footprints import Footprint, union
-from quorate.explore.run import Run
-from quorate.explore.runner import Runner
-from quorate.explore.verdict.noise import times_in, without_ids_and_times
-from quorate.explore.workload import Later, Point, effects_of
+from quorate.explore.application.workload import Later, Point, effects_of
+from quorate.explore.common import payloads
+from quorate.explore.common.footprints import Footprint, union
+from quorate.explore.judge.noise import times_in, without_ids_and_times
+from quorate.explore.run.case import Restarts
+from quorate.explore.run.run import Run
+from quorate.explore.run.runner import Runner
 
 _TIMER_STEP: Final = 15.0
 """Large steps are enough for a comparison. They stay below the 30 s after which gunicorn replaces a silent worker."""

@@ -7,18 +7,18 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import SecondCopyError
-from quorate.explore.case import LateWorkError
+from quorate.explore.application.events import ANY_APP
+from quorate.explore.application.workload import AppTraits, Later, Workload, effects_of
+from quorate.explore.common import waits
+from quorate.explore.common.tasks import together
+from quorate.explore.judge.noise import Writes
 from quorate.explore.learn import caches, heartbeats
-from quorate.explore.oracle import Oracle
-from quorate.explore.runner import Recording, Runner
+from quorate.explore.run.case import LateWorkError
+from quorate.explore.run.oracle import Oracle
+from quorate.explore.run.runner import Recording, Runner
 from quorate.explore.services import SERVICES
-from quorate.explore.tasks import together
-from quorate.explore.verdict.findings import ANY_APP
-from quorate.explore.verdict.noise import Writes
-from quorate.explore.workload import AppTraits, Later, Workload, effects_of
 
 
 class Survey(NamedTuple):

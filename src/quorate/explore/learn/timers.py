@@ -14,19 +14,19 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
-from quorate.explore.data import Change, ChangeKind, DataEntry
-from quorate.explore.experiment import Experiment
+from quorate.explore.application.workload import Later, Point, Schedule, Workload, effects_of
+from quorate.explore.common import waits
+from quorate.explore.common.data import Change, ChangeKind, DataEntry
+from quorate.explore.common.tasks import together
+from quorate.explore.judge.comparison import changes_between
+from quorate.explore.judge.noise import Noise, stored_times, without_ids_and_times
 from quorate.explore.learn.survey import Survey, common_steps
-from quorate.explore.oracle import Oracle
-from quorate.explore.plan import Subject
-from quorate.explore.runner import Recording, Runner
+from quorate.explore.plan.order import Subject
+from quorate.explore.run.experiment import Experiment
+from quorate.explore.run.oracle import Oracle
+from quorate.explore.run.runner import Recording, Runner
 from quorate.explore.scheduler import Batch, Source
-from quorate.explore.tasks import together
-from quorate.explore.verdict.comparison import changes_between
-from quorate.explore.verdict.noise import Noise, stored_times, without_ids_and_times
-from quorate.explore.workload import Later, Point, Schedule, Workload, effects_of
 
 _STORED_TIMES_MAX: Final = 3
 """The number of an action's future times that are tried. Most are only expiry times."""

@@ -7,9 +7,10 @@ right. Positions are percentages, and each text lies below its arrow, so the dia
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from quorate.explore.data import ChangeKind, DataEntry, EntryKind
+from quorate.explore.application.events import Event
+from quorate.explore.common.data import ChangeKind, DataEntry, EntryKind
+from quorate.explore.explain.findings import ExperimentOutcome
 from quorate.explore.reports import text
-from quorate.explore.verdict.findings import Event, ExperimentOutcome
 
 _MISSING_MAX: Final = 5
 _TONES: Final = ("accent", "good", "info")

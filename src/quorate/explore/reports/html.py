@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from quorate.console import assets
-from quorate.explore.language import LANGUAGE, tr
+from quorate.explore.common.language import LANGUAGE, tr
+from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.findings import Result
 from quorate.explore.reports import text
 from quorate.explore.reports.diagram import diagram_of
-from quorate.explore.verdict.advice import fix_for
-from quorate.explore.verdict.findings import Result
 
 
 def render(results: Sequence[Result]) -> str:

@@ -3,12 +3,13 @@
 import json
 from typing import Final
 
-from quorate.explore.data import Change, ChangeKind
-from quorate.explore.language import tr
+from quorate.explore.application.events import Event
+from quorate.explore.common.data import Change, ChangeKind
+from quorate.explore.common.language import tr
+from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.findings import Doubt, ExperimentOutcome, Finding, Result, Verdict
 from quorate.explore.reports import text
 from quorate.explore.stacks.frames import Frame
-from quorate.explore.verdict.advice import fix_for
-from quorate.explore.verdict.findings import Doubt, Event, ExperimentOutcome, Finding, Result, Verdict
 
 _VERSION: Final = 1
 

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from typing import Final
 from xml.etree.ElementTree import Element, SubElement, tostring
 
-from quorate.explore.language import tr
+from quorate.explore.common.language import tr
+from quorate.explore.explain.findings import Result, Verdict
 from quorate.explore.reports import text
-from quorate.explore.verdict.findings import Result, Verdict
 
 _FORBIDDEN: Final = re.compile("[^\t\n -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """The characters that XML 1.0 (section 2.2) cannot represent."""

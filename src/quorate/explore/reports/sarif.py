@@ -6,11 +6,11 @@ from urllib.parse import quote
 
 from quorate import __version__
 from quorate.explore.application.sqlite_files import project_root
-from quorate.explore.language import tr
+from quorate.explore.common.language import tr
+from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.findings import Doubt, Finding, Result, Severity
+from quorate.explore.judge.tolerances import Tolerance
 from quorate.explore.reports import text
-from quorate.explore.verdict.advice import fix_for
-from quorate.explore.verdict.findings import Doubt, Finding, Result, Severity
-from quorate.explore.verdict.tolerances import Tolerance
 
 
 def render(result: Result) -> str:

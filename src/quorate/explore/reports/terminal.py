@@ -9,9 +9,9 @@ from typing import Final, NoReturn, TextIO
 from tqdm import tqdm
 
 from quorate.common.text_table import has_colors
-from quorate.explore.events import Cleared, Confirmed, Progressed, SearchEvent, StageStarted, Suspected
+from quorate.explore.explain.findings import Result, Severity
 from quorate.explore.reports import text
-from quorate.explore.verdict.findings import Result, Severity
+from quorate.explore.reports.events import Cleared, Confirmed, Progressed, SearchEvent, StageStarted, Suspected
 
 _LINE_INTERVAL: Final = 15.0
 """The seconds between two lines about the progress, where there is no terminal for a bar."""

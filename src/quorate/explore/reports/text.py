@@ -8,25 +8,17 @@ from textwrap import indent
 from typing import Final, NamedTuple
 
 from quorate.common.text_table import display_width, pad, printable
-from quorate.explore.data import Change, Difference, EntryKind
-from quorate.explore.known_findings import accept_line, doubt_lines
-from quorate.explore.language import tr
+from quorate.explore.application.events import Event
+from quorate.explore.application.secrets import MASK
+from quorate.explore.common.data import Change, Difference, EntryKind
+from quorate.explore.common.language import tr
+from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.findings import Doubt, ExperimentOutcome, Finding, Result, Severity, Verdict, route_of
+from quorate.explore.explain.known_findings import accept_line, doubt_lines
+from quorate.explore.judge.tolerances import Excuse
 from quorate.explore.reports.layout import wrapped
 from quorate.explore.reports.values import VALUE_LENGTH, job_name, shortened
-from quorate.explore.secrets import MASK
 from quorate.explore.stacks.frames import Frame
-from quorate.explore.verdict.advice import fix_for
-from quorate.explore.verdict.findings import (
-    Doubt,
-    Event,
-    ExperimentOutcome,
-    Finding,
-    Result,
-    Severity,
-    Verdict,
-    route_of,
-)
-from quorate.explore.verdict.tolerances import Excuse
 
 _LISTED: Final = 8
 _IGNORED_MAX: Final = 3

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from quorate.explore.footprints import Catalog, Footprint, named_footprint, sql_footprint
+from quorate.explore.common.footprints import Catalog, Footprint, named_footprint, sql_footprint
 from quorate.explore.services.consul import Consul
 from quorate.explore.services.kafka import Kafka
 from quorate.explore.services.messages import Outgoing

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from quorate.cluster.inspection.consul import ConsulInspector, ConsulKey
-from quorate.explore import payloads
-from quorate.explore.data import DataEntry, EntryKind
+from quorate.explore.common import payloads
+from quorate.explore.common.data import DataEntry, EntryKind
 from quorate.explore.services.store import Contents, Store, StoreBusyError
 from quorate.explore.services.traits import Server, ServiceTraits
 

@@ -4,9 +4,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from quorate.cluster.inspection.kafka import KafkaClient, Login, Record
-from quorate.explore import payloads
-from quorate.explore.data import DataEntry, EntryKind
-from quorate.explore.footprints import EVERYTHING
+from quorate.explore.common import payloads
+from quorate.explore.common.data import DataEntry, EntryKind
+from quorate.explore.common.footprints import EVERYTHING
 from quorate.explore.services.store import Store, StoreError
 from quorate.explore.services.traits import Server, ServiceTraits
 from quorate.faults.request import Request, RequestOutcome

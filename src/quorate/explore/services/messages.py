@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import parse_qsl
 
-from quorate.explore import payloads
-from quorate.explore.data import DataEntry, EntryKind
+from quorate.explore.common import payloads
+from quorate.explore.common.data import DataEntry, EntryKind
 from quorate.explore.services.store import Store
 from quorate.explore.services.traits import ServiceTraits
 

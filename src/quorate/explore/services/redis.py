@@ -8,9 +8,9 @@ from urllib.parse import unquote, urlsplit
 
 from quorate.cluster.inspection.sentinel import SentinelInspector
 from quorate.common.time_units import SECOND
-from quorate.explore import payloads
-from quorate.explore.data import EXPIRES, DataEntry, EntryKind
-from quorate.explore.footprints import EVERYTHING, stable_name
+from quorate.explore.common import payloads
+from quorate.explore.common.data import EXPIRES, DataEntry, EntryKind
+from quorate.explore.common.footprints import EVERYTHING, stable_name
 from quorate.explore.network.gateway import Gateway, Handover, ServerLink
 from quorate.explore.services import lua_scripts
 from quorate.explore.services.store import Contents, Store

@@ -5,8 +5,8 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from quorate.errors import QuorateError
-from quorate.explore.data import DataEntry
-from quorate.explore.footprints import Catalog
+from quorate.explore.common.data import DataEntry
+from quorate.explore.common.footprints import Catalog
 
 Contents = Mapping[str, bytes]
 """The saved data of a store, by table or key."""

@@ -4,8 +4,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from quorate.explore.data import DataEntry
-from quorate.explore.footprints import Catalog, merged
+from quorate.explore.common.data import DataEntry
+from quorate.explore.common.footprints import Catalog, merged
 from quorate.explore.services.store import Contents, SqlStore, Store
 
 

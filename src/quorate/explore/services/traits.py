@@ -4,7 +4,7 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from quorate.explore.footprints import EVERYTHING
+from quorate.explore.common.footprints import EVERYTHING
 from quorate.explore.network.gateway import Gateway
 from quorate.explore.services.store import Store
 from quorate.faults.capture import Execution

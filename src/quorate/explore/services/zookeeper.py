@@ -7,8 +7,8 @@ from typing import Final
 
 from quorate.cluster.inspection.errors import NotFoundError
 from quorate.cluster.inspection.zookeeper import Znode, ZooKeeperClient
-from quorate.explore import payloads
-from quorate.explore.data import NEW_ID, DataEntry, EntryKind
+from quorate.explore.common import payloads
+from quorate.explore.common.data import NEW_ID, DataEntry, EntryKind
 from quorate.explore.services.store import Contents, Store
 from quorate.explore.services.traits import Server, ServiceTraits
 

@@ -16,9 +16,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from quorate.common.extras import importing
-from quorate.explore import payloads
-from quorate.explore.data import FIRST_NEW_ID, DataEntry, EntryKind
-from quorate.explore.footprints import Catalog, ForeignKey
+from quorate.explore.common import payloads
+from quorate.explore.common.data import FIRST_NEW_ID, DataEntry, EntryKind
+from quorate.explore.common.footprints import Catalog, ForeignKey
 from quorate.explore.services.store import DECISION_LOG, Contents, SqlStore, StoreBusyError, StoreError
 
 with importing("mysql", "Searching an application on MySQL or MariaDB"):

@@ -8,9 +8,9 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from quorate.common.extras import importing
-from quorate.explore import payloads
-from quorate.explore.data import FIRST_NEW_ID, DataEntry, EntryKind
-from quorate.explore.footprints import Catalog, ForeignKey
+from quorate.explore.common import payloads
+from quorate.explore.common.data import FIRST_NEW_ID, DataEntry, EntryKind
+from quorate.explore.common.footprints import Catalog, ForeignKey
 from quorate.explore.services.store import DECISION_LOG, Contents, SqlStore, StoreBusyError, StoreError
 
 with importing("postgres", "Searching an application on PostgreSQL"):

@@ -1,0 +1,1 @@
+"""The values and helpers that all phases of the search share."""

@@ -1,0 +1,50 @@
+"""The terms in which the search explains a wrong outcome. ``anomalies`` has the rules.
+
+The names of the races follow Berenson et al., "A Critique of ANSI SQL Isolation Levels" (1995).
+"""
+
+from enum import Enum
+from typing import NamedTuple
+
+
+class Anomaly(Enum):
+    """A kind of bug. The value is the title of its findings."""
+
+    LOST_UPDATE = "lost update: a write relies on a read that is out of date"
+    CHECK_THEN_ACT = "lost update: two requests pass the same check, and both write"
+    EARLY_UNLOCK = "lost update: a lock is released before the commit"
+    EXPIRED_LOCK = "lost update: a lock is used after its session has ended"
+    WRITE_SKEW = "write skew: a request decides on data that another one changes"
+    PHANTOM = "phantom: a row is added between a query and the write that relies on it"
+    PHANTOM_ERROR = "phantom: a query misses a new row, so the write after it fails"
+    DELETED_ROW = "non-repeatable read: a row is deleted between its check and its use"
+    READ_SKEW = "read skew: a request sees data from both before and after another one's write"
+    WRITE_CYCLE = "write cycle: the writes of two requests interleave"
+    WRITE_CONFLICT = "write conflict: a request fails because another one has written first"
+    DEADLOCK = "deadlock: two transactions wait for each other's locks"
+    SLOW_READER = "stale cache: a cache gets an old value from a slow reader"
+    EARLY_INVALIDATION = "stale cache: a cache is invalidated before the commit, and refilled with the old value"
+    DUPLICATE_JOB = "duplicate job: two workers take the same job"
+    EARLY_JOB = "early job: background work overtakes the request that has started it"
+    RACE = "race: two concurrent runs give a result that no serial order gives"
+
+    DUAL_WRITE = "dual write: one system gets a change, and the other does not"
+    DUPLICATE_WRITE = "duplicate write: an effect happens twice"
+    IGNORED_ERROR = "ignored error: a write fails, but its request reports success"
+    EMPTY_SUCCESS = "ignored error: a write fails, but its request gets an empty response that means success"
+    LOST_WORK = "lost work: accepted work is not done"
+    PARTIAL_WRITE = "partial write: a failed action is left half done"
+    WRONG_RECOVERY = "wrong recovery: the handling of a failure leaves wrong data"
+    FAILED_CHECK = "a check fails"
+
+
+class Cause(NamedTuple):
+    """The explanation of a wrong outcome."""
+
+    anomaly: Anomaly
+    place: str
+    """The statement to blame, such as ``UPDATE stock``."""
+    id: str
+    """Six hexadecimal digits, which stand for that statement in one route. They stay the same until it changes."""
+    statement: str = ""
+    """The statement without its values and its route. Other routes may send it from the same line, or another."""

@@ -1,0 +1,126 @@
+"""The lines with which a team lists the findings and doubts that it knows, in ``accept`` or in ``--baseline``.
+
+Every line names the damaged tables or columns, so that it never covers other data. A baseline line also names the
+severity and the requests. It contains no values, ids or statements, so it stays valid after a new recording and after
+most code changes. An ``accept`` line names one statement instead. A doubt has the same line in both places.
+"""
+
+import re
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from quorate import formats
+from quorate.errors import UsageError
+from quorate.explore.application.secrets import MASK
+from quorate.explore.common.data import Change, EntryKind
+from quorate.explore.common.footprints import stable_name
+from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict, stable_resource
+from quorate.explore.judge.tolerances import Excuse
+
+_HEADER: Final = "# The known findings and doubts of `quorate explore`. Delete a line once its bug is fixed."
+_SEPARATOR: Final = " | "
+_FINDING: Final = re.compile(r"rank (?P<rank>[1-4]) .*?#(?P<cause>[0-9a-f]{6})(?: \| (?P<damage>.+))?")
+
+
+class Known(NamedTuple):
+    """The lines of the scenario's ``accept``, and those of the baseline file."""
+
+    accepted: Collection[str] = ()
+    baseline: Collection[str] = ()
+
+    def judge(self, outcome: ExperimentOutcome) -> ExperimentOutcome:
+        """Return a wrong or doubtful outcome with the verdict that these lines give it."""
+        guesses = [guess for guess in outcome.guesses if not _has_all(self.accepted, doubt_lines([guess]))]
+        unknown = [guess for guess in guesses if not _has_all({*self.accepted, *self.baseline}, doubt_lines([guess]))]
+        proven = [excuse for excuse in outcome.excuses if excuse.tolerance.is_proven]
+        outcome = replace(outcome, excuses=[*proven, *unknown])
+        is_unaccepted = outcome.verdict is Verdict.WRONG and not self._accepts(outcome)
+        if is_unaccepted and not _has_all(self.baseline, lines_of(outcome)):
+            return replace(outcome, outdated=self._outdated(outcome))
+        if unknown:
+            return replace(outcome, verdict=Verdict.DOUBTFUL)
+        return replace(outcome, verdict=Verdict.KNOWN if is_unaccepted or guesses else Verdict.ACCEPTED)
+
+    def _lines_for_cause(self, outcome: ExperimentOutcome) -> list[re.Match[str]]:
+        lines = filter(None, map(_FINDING.fullmatch, () if outcome.failure else self.accepted))
+        return [line for line in lines if line["cause"] == outcome.cause.id]
+
+    def _accepts(self, outcome: ExperimentOutcome) -> bool:
+        lines = [line for line in self._lines_for_cause(outcome) if int(line["rank"]) <= outcome.severity]
+        listed = [item for line in lines for item in (line["damage"] or "").split(_SEPARATOR)]
+        return _has_all(listed, _accepted_damage([outcome]))
+
+    def _outdated(self, outcome: ExperimentOutcome) -> list[tuple[str, str]]:
+        """Return the ``accept`` lines that name no damage, and the baseline lines that have another rank."""
+        pairs = [(line[0], accept_line([outcome])) for line in self._lines_for_cause(outcome) if not line["damage"]]
+        for new in sorted(line for line in lines_of(outcome) if not _has_all(self.baseline, [line])):
+            unranked = [new.partition(_SEPARATOR)[2]]
+            pairs += [(old, new) for old in sorted(self.baseline) if _has_all([old.partition(_SEPARATOR)[2]], unranked)]
+        return pairs
+
+
+def accept_line(outcomes: Sequence[ExperimentOutcome]) -> str:
+    """Return the item for ``accept`` that covers some wrong outcomes with one cause."""
+    cause, rank = outcomes[0].cause, min(outcome.severity for outcome in outcomes).value
+    place = " ".join(cause.place.split())
+    return _SEPARATOR.join([f"rank {rank} at {place} #{cause.id}", *sorted(_accepted_damage(outcomes))])
+
+
+def doubt_lines(guesses: Iterable[Excuse]) -> set[str]:
+    """Return the lines that settle some guesses, in ``accept`` or in the baseline."""
+    return {f"doubt | {guess.tolerance.name.lower()} | {item}" for guess in guesses for item in _items(guess.change)}
+
+
+def lines_of(outcome: ExperimentOutcome) -> set[str]:
+    """Return the lines that the baseline must contain for this wrong outcome to count as known."""
+    cause = f"{'race of' if outcome.race else 'fault in'} {' and '.join(sorted(outcome.routes)) or outcome.app}"
+    return {" ".join(f"{outcome.severity.label} | {cause} | {item}".split()) for item in _damage(outcome)}
+
+
+def _damage(outcome: ExperimentOutcome) -> set[str]:
+    changes = outcome.difference.changes if outcome.difference else ()
+    damage = {item for change in changes if change.entry.kind is not EntryKind.RESPONSE for item in _items(change)}
+    return damage | {"a failed check"} if outcome.failure else damage or {"responses"}
+
+
+def _accepted_damage(outcomes: Iterable[ExperimentOutcome]) -> set[str]:
+    return {item.replace("|", "/") for outcome in outcomes for item in _damage(outcome)}
+
+
+def _items(change: Change) -> set[str]:
+    """Describe a change without its values, as in ``stale orders.paid``."""
+    is_response = change.entry.kind is EntryKind.RESPONSE
+    columns = [] if is_response else [f".{stable_name(name) if '.' in name else name}" for name in change.columns]
+    subject = f"{change.kind.value} {stable_resource(change.entry)}"
+    return {" ".join(f"{subject}{column}".split()) for column in columns or [""]}
+
+
+def _has_all(known: Collection[str], lines: Iterable[str]) -> bool:
+    """Return whether all lines are known. A masked secret in a known line stands for any word."""
+    patterns = [r"\S*".join(map(re.escape, line.split(MASK))) for line in known if MASK in line]
+    return all(line in known or any(re.fullmatch(pattern, line) for pattern in patterns) for line in lines)
+
+
+def read(path: Path) -> frozenset[str]:
+    """Return the lines of a file. Raises UsageError."""
+    formats.check_files([path])
+    try:
+        lines = [line.strip() for line in path.read_text(encoding="utf-8-sig", errors="replace").splitlines()]
+    except OSError as error:
+        raise UsageError(f"--baseline {path}: {error.strerror}; add --update-baseline to create the file") from None
+    beginnings = ("#", "doubt | ", *(f"{severity.label} | " for severity in Severity))
+    for number, line in enumerate(lines, 1):
+        if line and not line.startswith(beginnings):
+            raise UsageError(f"{path}:{number}: expected a comment, or a line that --update-baseline has written")
+    return frozenset(line for line in lines if line and not line.startswith("#"))
+
+
+def add(path: Path, lines: Iterable[str]) -> None:
+    """Append lines to the file, creating it if necessary. Existing comments are kept. Raises UsageError."""
+    try:
+        text = path.read_text(encoding="utf-8").rstrip("\n") if path.exists() else _HEADER
+        path.write_text("\n".join([text, *sorted(lines), ""]), encoding="utf-8", errors="replace")
+    except (OSError, UnicodeError) as error:
+        raise UsageError(f"--baseline {path}: {error}") from None

@@ -1,0 +1,78 @@
+"""Checks the generated ids and times that masking removes from the main comparison.
+
+These values differ in every run, but the relations between them must stay the same. Without this check, the search
+would miss an order line that points to the wrong new order, or a subscription that ends in 30 days instead of 60.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from quorate.explore.common.data import TIME, Change, ChangeKind, DataEntry, EntryKind
+from quorate.explore.judge.noise import HiddenValue, unix_seconds
+
+_UNIQUE_LENGTH: Final = 6
+"""The minimum length of a value that counts as an id. A shorter random value may occur twice by chance."""
+_TIME_TOLERANCE: Final = 1800
+"""The seconds by which a time may differ, because the runs are minutes apart, and a retry's delay has jitter."""
+
+_Field = tuple[EntryKind, str, str]
+"""The kind and the resource of an entry, and the name of a field."""
+
+
+def wrong_references(found: Sequence[HiddenValue], expected: Sequence[HiddenValue]) -> list[Change]:
+    """Return a change if the new ids connect the rows and responses differently than in the fault-free run."""
+    uses, expected_uses = _uses(found), _uses(expected)
+    unexpected, missing = sorted(uses - expected_uses, key=len), sorted(expected_uses - uses, key=len)
+    if not unexpected or not missing:
+        return []
+    fields, expected_fields = Counter(unexpected[-1]), Counter(missing[-1])
+    field = next(iter((fields - expected_fields) + (expected_fields - fields)))
+    return [_change(field, f"the same new id in {fields[field]} entries", f"{expected_fields[field]} entries")]
+
+
+def _uses(values: Sequence[HiddenValue]) -> Counter[tuple[_Field, ...]]:
+    """For each generated id, list the fields that contain it, and count how often each such list occurs.
+
+    A value counts as an id only if it identifies an entry or appears in a response.
+    """
+    fields = defaultdict(list)
+    ids = set()
+    for entry, name, text, placeholder in values:
+        is_lasting = entry.ttl is None and not entry.kind.is_message
+        if is_lasting and placeholder != TIME and len(text) >= _UNIQUE_LENGTH:
+            fields[text].append((entry.kind, entry.resource, name))
+            if entry.kind is EntryKind.RESPONSE or name in entry.identity:
+                ids.add(text)
+    return Counter(tuple(sorted(fields[text], key=str)) for text in sorted(ids))
+
+
+def wrong_times(found: Sequence[HiddenValue], expected: Sequence[HiddenValue], clock_shift: int) -> list[Change]:
+    """Return the times that differ by more than the passing of time explains."""
+    times, expected_times = _times(found), _times(expected)
+    changes = []
+    for field, moments in times.items():
+        if len(moments) == len(expected_times[field]):
+            for (seconds, text), (usual, usual_text) in zip(
+                sorted(moments), sorted(expected_times[field]), strict=True
+            ):
+                if not -_TIME_TOLERANCE <= seconds - usual <= _TIME_TOLERANCE + clock_shift:
+                    changes.append(_change(field, text, f"about {usual_text}"))
+    return changes
+
+
+def _times(values: Sequence[HiddenValue]) -> defaultdict[_Field, list[tuple[float, str]]]:
+    """Return the times in each field, as Unix time and as text."""
+    times = defaultdict(list)
+    for entry, name, text, placeholder in values:
+        if placeholder == TIME:
+            with suppress(ValueError):
+                times[entry.kind, entry.resource, name].append((unix_seconds(text), text))
+    return times
+
+
+def _change(field: _Field, value: str, expected: str) -> Change:
+    kind, resource, name = field
+    entry, expected_entry = (DataEntry(kind, resource, {name: text}) for text in (value, expected))
+    return Change(ChangeKind.CHANGED, entry, expected_entry)

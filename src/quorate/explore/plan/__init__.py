@@ -1,0 +1,1 @@
+"""Chooses the experiments and their order. This package does no I/O."""

@@ -1,0 +1,64 @@
+"""Chooses the experiments, from the requests that the fault-free runs have sent."""
+
+import pkgutil
+from collections.abc import Iterable, Mapping, Sequence
+from importlib import import_module
+from typing import Literal, NamedTuple
+
+from quorate.explore import experiments as kinds
+from quorate.explore.application.workload import OCCURRENCES, AppTraits, Later, Workload
+from quorate.explore.common.footprints import Footprint
+from quorate.explore.explain.findings import route_of
+from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
+
+for _module in pkgutil.iter_modules(kinds.__path__, f"{kinds.__name__}."):
+    import_module(_module.name)
+
+
+def experiments(workloads: Sequence[Workload], apps: Mapping[str, AppTraits], *, races: bool) -> list[Experiment]:
+    """Return the experiments, ordered by the rank of their kinds."""
+    actions = [workload for workload in workloads if not workload.is_timer]
+    surroundings = Surroundings(apps, actions, races)
+    planned: list[Experiment] = []
+    for workload in workloads:
+        for kind in ExperimentKind.__subclasses__():
+            # After a fault, recovery moves the clock, and a job that must not be late would be dropped by that alone.
+            if kind.is_race or not workload.is_punctual:
+                planned += kind.plan(workload, surroundings)
+    early = [experiment for experiment in planned if experiment.step.occurrence <= OCCURRENCES]
+    return sorted(early, key=lambda experiment: experiment.kind.rank)
+
+
+class Subject(NamedTuple):
+    """A part of the application. Each part gets one race before any part gets a second."""
+
+    kind: Literal["route", "jobs", "timers"]
+    name: str
+    """The route or action, or else the app that runs the jobs or timers."""
+
+
+def subjects(race: Experiment) -> set[Subject]:
+    """Return the parts of the application that a race tests."""
+    task, step = race.schedule[-1], race.step
+    if isinstance(task, Later):
+        return {Subject("timers", step.point.app)}
+    if not step.in_request:
+        return {Subject("jobs", step.point.app)}
+    return routes(filter(None, [task, race.competitor]))
+
+
+def routes(actions: Iterable[str]) -> set[Subject]:
+    return {Subject("route", route_of(action)) for action in actions}
+
+
+def priority(experiment: Experiment, polled: Footprint) -> tuple[int, bool, bool, int, bool]:
+    """Return the key by which experiments are sorted. ``polled`` is the data that the idle apps touch."""
+    step = experiment.step
+    needs_restarts = isinstance(experiment.schedule[-1], Later)
+    # A worker's requests to the data that it polls usually come from its queue library, which is better tested than the
+    # application's own code.
+    pauses_queue = experiment.kind.is_race and not step.in_request and step.footprint.shares_data_with(polled)
+    # A race between two different actions is easier to understand than a race of an action with itself. It runs first,
+    # so that the report shows it.
+    is_with_itself = experiment.competitor in experiment.schedule
+    return experiment.kind.rank, needs_restarts, pauses_queue, step.occurrence, is_with_itself

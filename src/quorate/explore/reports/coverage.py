@@ -1,0 +1,154 @@
+"""Lists what a search has not tested or compared, so that users know how much a passing result proves."""
+
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from quorate.explore.application.executables import FIXED_CLOCK
+from quorate.explore.application.workload import OCCURRENCES, AppTraits, Workload
+from quorate.explore.common import waits
+from quorate.explore.common.language import tr
+from quorate.explore.explain.findings import Result, route_of, stable_resource
+from quorate.explore.run.case import Profile
+from quorate.explore.run.oracle import Oracle
+from quorate.explore.run.runner import Runner
+from quorate.explore.services import SERVICES
+from quorate.runtime.process.faketime import MISSING
+
+
+def describe(
+    result: Result,
+    runner: Runner,
+    profile: Profile,
+    workloads: Sequence[Workload],
+    apps: Mapping[str, AppTraits],
+    oracles: Collection[Oracle],
+) -> None:
+    """Add the gaps, the limits, and the data that was not compared to a result."""
+    result.gaps += _gaps(runner, workloads)
+    result.limits += _limits(runner, workloads, apps)
+    result.limits += _timer_limits(runner, profile, workloads)
+    locations: dict[str, list[str]] = defaultdict(list)
+    written = {step.point.service for workload in workloads for step in workload.steps if step.is_effect}
+    for server in runner.servers.upstream_databases:
+        variable = SERVICES[server.service].database_variable
+        locations[tr("The other databases of these upstream servers")].append(server.service)
+        if server.service in written and not any(each.has_changed_rows(server.prefix) for each in oracles):
+            result.gaps.append(
+                tr(
+                    "The writes to {service}, because none has changed the database that {variable} names. "
+                    "Set it to the application's database.",
+                    service=server.service,
+                    variable=variable,
+                )
+            )
+    for oracle in oracles:
+        for reason, names in oracle.noise.not_compared.items():
+            locations[reason] += map(route_of, names)
+        backlogs = [" then ".join(map(str, schedule)) for schedule in oracle.allowed_backlogs]
+        locations[tr("Differences that also arise if the workers begin only after both actions")] += backlogs
+    locations[tr("Ignored by the scenario")] += runner.scenario.ignore
+    for tolerance, change in (excuse for outcome in result.outcomes for excuse in outcome.excuses):
+        if tolerance.is_proven:
+            locations[tr(tolerance.reason)].append(stable_resource(change.entry))
+    locations[tr("The data on these servers")] += [f"{host}:{port}" for host, port in runner.scenario.outside]
+    result.not_compared += [
+        f"{reason}: {', '.join(sorted(set(names)))}" for reason, names in locations.items() if names
+    ]
+    result.not_compared.append(tr("Files, the order of effects, and all but one of the responses to an action."))
+
+
+def idle_workers(runner: Runner, profile: Profile, workloads: Sequence[Workload]) -> Iterator[str]:
+    """Yield a gap for each app that looks for work, but has never been seen doing any."""
+    steps = [step for workload in workloads for step in workload.steps]
+    busy = {step.point.app for step in steps if step.is_effect and not step.in_request}
+    for app in runner.scenario.apps:
+        # A web app may only watch its database, so its user can declare with later = false that it has no timers.
+        is_worker = not app.is_web_app or (runner.scenario.later and app.name in profile.background_apps)
+        line = f"gap | idle_worker | {app.name}"
+        if not is_worker or app.name in busy or line in runner.scenario.accept:
+            continue
+        gap = tr(
+            "The background work of {app}, because no action or timer has started any. Add an action that gives "
+            "it work, or shorten its timers.",
+            app=app.name,
+        )
+        if runner.scenario.later and (app.name in runner.fixed_clocks or not runner.can_pass_time):
+            reason = tr(FIXED_CLOCK if app.name in runner.fixed_clocks else MISSING)
+            gap += " " + tr("The search did not move its clock, because {reason}.", reason=reason)
+        yield f"{gap} " + tr("If it only repairs or watches the data, set accept = {lines}.", lines=json.dumps([line]))
+
+
+def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
+    """Yield a description of each thing that the scenario asks for but the search could not test."""
+    timers = [workload for workload in workloads if workload.is_timer]
+    for point in sorted({str(point) for timer in timers for point in timer.irregular}):
+        yield tr("The write of a timer at {point}, because only one of two fault-free runs has sent it.", point=point)
+    for workload in workloads:
+        if not workload.footprint and not workload.is_timer:
+            yield tr(
+                "The action {action}, because it has touched no data. Check its URL and its login.",
+                action=workload.schedule[-1],
+            )
+
+
+def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]) -> Iterator[str]:
+    """Yield a description of each thing that the search skips by design, or because the scenario says so."""
+    scenario = runner.scenario
+    steps = [step for workload in workloads for step in workload.steps]
+    for app in scenario.apps:
+        if not any(step.is_effect and step.point.app == app.name for step in steps):
+            yield tr("Faults in the app {app}, because it has written nothing.", app=app.name)
+        elif scenario.races and not apps[app.name].has_second_copy:
+            reason = (
+                tr("the scenario has one_copy") if app.one_copy else tr("Kafka gives each partition to one consumer")
+            )
+            yield tr("Races between two copies of {app}, because {reason}.", app=app.name, reason=reason)
+    for service in sorted(set(scenario.services) - {step.point.service for step in steps}):
+        yield tr(
+            "Faults and races in {service}, because the requests that were searched have not used it.", service=service
+        )
+    if runner.deployment.application.has_private_networks:
+        yield tr("Calls to servers that the scenario does not name. They were refused, unless outside lists them.")
+    for point in sorted({str(step.point) for step in steps if step.occurrence > OCCURRENCES}):
+        yield tr("Faults after the first {count} occurrences of {point}.", count=OCCURRENCES, point=point)
+    actions = [workload for workload in workloads if not workload.is_timer]
+    for point in sorted({str(point) for action in actions for point in action.irregular}):
+        yield tr("Faults at {point}, because only one of two fault-free runs has sent it.", point=point)
+    for point in sorted({str(step.point) for step in steps if step.point.operation == "CALL"}):
+        yield tr("Races and faults between the statements of a stored procedure, at {point}.", point=point)
+    if not scenario.races:
+        yield tr("Races, because the scenario has races = false.")
+
+
+def _timer_limits(runner: Runner, profile: Profile, workloads: Sequence[Workload]) -> Iterator[str]:
+    """Yield a description of the delayed work that starts too late for the search to see it.
+
+    Only the work that the search has found counts as tested. A probe that finds nothing does not prove that there is no
+    timer, because some clocks cannot be advanced, and some work is taken for housekeeping.
+    """
+    scenario = runner.scenario
+    late_work = tr(
+        "Work that starts more than {seconds:g} s after its action", seconds=scenario.quiet or waits.TIMER_WAIT
+    )
+    timers = [workload for workload in workloads if workload.is_timer]
+    writes = sorted({str(step.point) for timer in timers for step in timer.steps if step.is_effect})
+    if writes:
+        yield tr("{work}, except for these writes of timers: {writes}.", work=late_work, writes=", ".join(writes))
+    elif scenario.later and profile.recovering_apps and not runner.can_pass_time:
+        yield tr("{work}, because {reason}.", work=late_work, reason=tr(MISSING))
+    else:
+        yield tr("{work}.", work=late_work)
+    if any(workload.is_punctual for workload in workloads):
+        yield tr("Faults, races with requests, and lost jobs in the work that is dropped when it is overdue.")
+    elif scenario.later and profile.recovering_apps and runner.deployment.application.clocks is None:
+        yield tr("Work that is dropped when it is overdue, because the search could not move running clocks.")
+    for app in sorted(runner.fixed_clocks) if scenario.later else ():
+        yield tr(
+            "Timers of {app} that need a later clock, such as scheduled jobs, delayed retries and the takeover of "
+            "expired leases, because {reason}. No race or fault was tried in that work.",
+            app=app,
+            reason=tr(FIXED_CLOCK),
+        )
+    yield tr("Errors of reads, and a lease that runs out while its holder is paused.")
+    yield tr("Several faults in one run, races of three requests, and races for the memory of one process.")

@@ -1,0 +1,1 @@
+"""Performs fault-free runs and experiments, and confirms the wrong ones."""

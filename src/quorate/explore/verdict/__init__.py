@@ -1,1 +1,0 @@
-"""Decides whether a run is right, and groups the wrong ones into findings. This package does no I/O."""
