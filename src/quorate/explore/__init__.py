@@ -13,7 +13,7 @@ These terms describe the application under test:
 - A **copy** is a running instance of an app. Races use a first and a second copy.
 - An **action** is something that a user does. It is a shell command or a recorded HTTP request.
 - An **entrance** is the set of URLs through which actions reach either the first copies or the second copies.
-- An application is **synchronous** if it works only while an HTTP request is open. Any other work is **background
+- An action is **synchronous** if it causes work only while its HTTP request is open. Any other work is **background
   work**. A **poll** is a request with which an idle app looks for work.
 
 These terms describe how the search runs it:
@@ -29,7 +29,7 @@ These terms describe how the search runs it:
   faults. A **recording** is the result of such a run.
 - **Idle time** is time in which the application has nothing to compute. A **silence** is a period of idle time in which
   it sends nothing but polls. The search waits for a silence to decide that the work has finished.
-- The **profile** holds what the search has learned about the application, such as how long its apps sleep.
+- The **profile** says what the apps do by themselves, and a **habit** what an action does when it runs alone.
 
 These terms describe the plan:
 

@@ -58,7 +58,8 @@ class Source(NamedTuple):
     prepare: Callable[[Runner], Awaitable[Batch | None]]
     subjects: Set[order.Subject]
     """The parts of the application that its races may test."""
-    has_faults: bool = False
+    is_probe: bool = False
+    """Whether it looks for timers, which takes long and often finds none."""
     is_pair: bool = False
     """Whether it must first find data on which two recorded requests both work."""
 
@@ -91,7 +92,7 @@ class _Cost(NamedTuple):
 
 
 class Scheduler:
-    """The queue of one search. Each runner calls ``serve``. ``first_runner`` must be the one that recorded first."""
+    """The queue of one search. Each runner calls ``serve``."""
 
     def __init__(
         self, first_runner: Runner, result: Result, limits: Limits, emit: Callable[[SearchEvent], None]
@@ -117,9 +118,8 @@ class Scheduler:
         self._runners: set[Runner] = set()
         self._costs: list[_Cost] = []
         self._probed_in_vain = 0.0
-        """The seconds spent on sources that could have had the first race of a worker or a timer, but had none."""
+        """The seconds spent on probes that have found no timer."""
         self._changed = asyncio.Event()
-        self._may_report = False
         self._reported = 0
 
     def add(self, batch: Batch) -> None:
@@ -139,10 +139,6 @@ class Scheduler:
         """Keep a runner busy until all experiments have their verdicts, or the budget has ended."""
         self._runners.add(runner)
         self._report()
-        if runner is self._first_runner:
-            await runner.watch_for_late_work()
-            self._may_report = True
-            self._report()
         while now() < self._limits.deadline:
             if self._limits.selection.replay and self._planned:
                 self.sources.clear()
@@ -216,7 +212,7 @@ class Scheduler:
         # An app may have no timers at all, and looking for them after each of its routes takes several restarts.
         other_time = sum(cost.elapsed for cost in self._costs) - self._probed_in_vain
         if self._probed_in_vain > other_time + _PROBING_ALLOWANCE:
-            candidates = [source for source in candidates if not source.has_faults]
+            candidates = [source for source in candidates if not source.is_probe]
         # Preparing a pair takes several runs. If most pairs give no race, begin with those of a request with itself.
         avoids_pairs = self._pair_yields[False] > self._pair_yields[True]
         return min(candidates, key=lambda source: avoids_pairs and source.is_pair, default=None)
@@ -232,12 +228,14 @@ class Scheduler:
         # Fault experiments mostly wait, while races mostly use the processor. So when several runners are busy, the
         # first runner takes the faults and the others take the races.
         prefers_faults = runner is self._first_runner and len(self._work) > 1
-        race_sources = [source for source in self.sources if not source.has_faults]
+        race_sources = [source for source in self.sources if not source.is_probe]
         if race_sources and not prefers_faults:
             return race_sources[0]
-        if own or not self.sources:
-            return _best(own or self._queue, runner)
-        return next((source for source in self.sources if source.has_faults), self.sources[0])
+        probes = [source for source in self.sources if source.is_probe]
+        if own or (self._queue and not probes):
+            unused = [entry for entry in self._queue if entry.oracle.case not in in_use]
+            return _best(own or unused or self._queue, runner)
+        return (probes or self.sources)[0]
 
     async def _prepare(self, runner: Runner, source: Source) -> None:
         started_at = now()
@@ -250,7 +248,7 @@ class Scheduler:
         self._prepared_sources += 1
         if source.is_pair:
             self._pair_yields[bool(batch and batch.experiments)] += 1
-        if source.has_faults and not (batch and any(experiment.kind.is_race for experiment in batch.experiments)):
+        if source.is_probe and not (batch and batch.workloads):
             self._probed_in_vain += now() - started_at
         if batch:
             self.add(batch)
@@ -319,11 +317,11 @@ class Scheduler:
 
         The application wrote nothing after the error, so a kill would leave the same data.
         """
-        experiment, profile = examination.experiment, examination.oracle.case.profile
+        experiment, case = examination.experiment, examination.oracle.case
         kill = experiment._replace(kind=experiment.kind.equivalent_kill or experiment.kind)
         entry = _Entry(examination.oracle, kill)
         has_ended = examination.stopped_at_fault and not any(action.succeeded for action in outcome.actions)
-        if has_ended and profile.is_synchronous and not profile.recovering_apps and entry in self._queue:
+        if has_ended and case.is_synchronous and not case.profile.recovering_apps and entry in self._queue:
             self._queue.remove(entry)
             self._add_equivalent(entry)
 
@@ -334,7 +332,7 @@ class Scheduler:
 
     def _report(self) -> None:
         findings = [found for found in self._result.findings if found.outcome.severity is Severity.DATA_LOSS]
-        while self._may_report and self._reported < len(findings):
+        while self._reported < len(findings):
             self._emit(Confirmed(findings[self._reported]))
             self._reported += 1
         recorded = sum(entry.oracle.case.is_recorded for entry in self._planned)

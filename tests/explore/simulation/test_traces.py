@@ -49,6 +49,16 @@ def test_a_search_gives_its_trace(name: str, tmp_path: Path) -> None:
     assert trace == (TRACES / f"{name}.txt").read_text()
 
 
+@pytest.mark.parametrize("name", APPLICATIONS)
+def test_actions_and_recorded_requests_give_the_same_findings(name: str, tmp_path: Path) -> None:
+    def findings(*, is_recorded: bool) -> set[tuple[str, str]]:
+        result = Simulation(APPLICATIONS[name], is_recorded=is_recorded).search(tmp_path)
+        assert result.is_complete
+        return {(found.outcome.cause.anomaly.name, found.outcome.cause.place) for found in result.findings}
+
+    assert findings(is_recorded=True) == findings(is_recorded=False)
+
+
 @pytest.mark.parametrize("name", ["lost_update", "lost_job"])
 def test_several_jobs_give_the_same_verdicts(name: str, tmp_path: Path) -> None:
     def verdicts(jobs: int) -> dict[str, bool]:

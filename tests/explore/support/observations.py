@@ -29,13 +29,14 @@ def trained(
     runs: Sequence[Observation],
     *,
     ignore: Sequence[str] = (),
+    bookkeeping: Sequence[str] = (),
     restart: tuple[Sequence[DataEntry], Sequence[DataEntry]] | None = None,
     is_race: bool = False,
 ) -> Checker:
     """Return a checker that has learned from fault-free runs, and from the data before and after a ``restart``."""
-    noise = Noise(ignore)
+    noise = Noise(ignore, bookkeeping)
     noise.learn_seed(seed)
-    for actions, data, _ in runs:
+    for actions, data, *_ in runs:
         responses = [action.response for action in actions if action.response]
         noise.learn(tuple(action.name for action in actions), [*data, *responses])
     if restart:

@@ -16,6 +16,8 @@ from quorate.explore.experiments.race import PAUSE, races_between
 from quorate.explore.explain import known_findings
 from quorate.explore.explain.findings import ExperimentOutcome, Result, Verdict
 from quorate.explore.explain.ranking import severity_of
+from quorate.explore.judge.noise import Writes
+from quorate.explore.learn.alone import deletes_named_row
 from quorate.explore.plan import reduction
 from quorate.explore.plan.selection import Selection
 from quorate.explore.requests import archive, pairs
@@ -156,7 +158,7 @@ def test_a_finding_shows_its_worst_outcome_whatever_the_order() -> None:
 @pytest.mark.parametrize(
     ("worker", "expected"), [([], ["log"]), ([step("SELECT", "log")._replace(in_request=False)], [])]
 )
-def test_a_log_of_requests_is_not_compared_unless_a_worker_reads_it(worker: list[Step], expected: list[str]) -> None:
+def test_a_log_of_requests_is_bookkeeping_unless_a_worker_reads_it(worker: list[Step], expected: list[str]) -> None:
     requests = []
     for path in "/a", "/b", "/c":
         request = recorded(f"POST {path}", written=[row("log", id=1, path=path)])
@@ -165,11 +167,33 @@ def test_a_log_of_requests_is_not_compared_unless_a_worker_reads_it(worker: list
 
 
 @pytest.mark.parametrize(
-    ("line", "expected"), [("DELETE /notes/1", True), ("DELETE /notes/1/head", False), ("POST /notes/1", False)]
+    ("target", "expected"),
+    [
+        (b"/notes/1", True),
+        (b"/notes/1.json?a=b", True),
+        (b"/notes/1/head", False),
+        (b"/notes/new", False),
+        (b"", False),
+    ],
 )
-def test_a_deletion_is_idempotent_only_if_its_path_ends_with_the_row(line: str, expected: bool) -> None:
-    (kind,) = classify([recorded(line, written=[row("notes", id=1)])]).kinds
-    assert kind.deletes_named_row is expected
+def test_a_deletion_is_idempotent_only_if_its_path_ends_with_the_row(target: bytes, expected: bool) -> None:
+    assert deletes_named_row(target, Writes([row("notes", id=1, state="new")], []), ()) is expected
+
+
+@pytest.mark.parametrize(
+    ("paths", "route"),
+    [
+        (["/admin/notes"], "POST /admin/notes"),
+        (["/shop/admin/notes", "/users/ann"], "POST /shop/admin/notes"),
+        (["/admin/notes", "/ann/notes"], "POST /{id}/notes"),
+        (["/users/admin"], "POST /users/{id}"),
+    ],
+)
+def test_a_word_of_a_path_is_an_id_only_with_evidence(paths: list[str], route: str) -> None:
+    users = [row("users", id=1, username="admin"), row("users", id=2, username="ann")]
+    requests = [recorded(f"POST {path}", written=[row("notes", id=3)]) for path in paths]
+    requests = [each._replace(before=users, after=[*users, row("notes", id=3)]) for each in requests]
+    assert classify(requests).kinds[0].name == route
 
 
 @pytest.mark.parametrize(("unique", "columns"), [([("notes", "serial")], ["serial"]), ([], [])])

@@ -50,6 +50,12 @@ def edits(*shown: str) -> Observation:
     return Observation(actions, [PAID])
 
 
+def held(began: int, until: int) -> Observation:
+    """Return a run of one second that has reserved a seat. Both times are seconds after the first run."""
+    return run("hold", row("seats", id=1, until=1_800_000_000 + until))._replace(period=(began, began + 1))
+
+
+HOLD = trained([], [held(began, until=began + 900) for began in (0, 5)])
 GONE = answer(404, has_written=False)
 EDITS = [edits("edit new no", "pin new yes"), edits("pin old yes", "edit new yes")]
 CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
@@ -102,6 +108,12 @@ CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
         run("login!", login("c", "")),
         run("login", login("c", "")),
     ),
+    Tolerance.BOOKKEEPING: (
+        trained([NEW], [run("pay", PAID, row("log", id=1))], bookkeeping=["log"]),
+        run("pay", PAID),
+        run("pay", NEW),
+    ),
+    Tolerance.NEARBY_TIME: (HOLD, held(100, until=100 + 1800), held(100, until=100 + 3600)),
     Tolerance.ACCESS_TIME: (
         trained([NEW, seen("00")], [run("pay", PAID, seen(time)) for time in ("01", "02")]),
         run("pay!", NEW, seen("03")),
@@ -131,6 +143,17 @@ def test_the_manual_lists_each_tolerance_in_its_table() -> None:
     proven, _, guessed = (ROOT / "docs/testing/explore.md").read_text().partition("| Guess |")
     for tolerance in Tolerance:
         assert f"`{tolerance.name.lower()}`" in (proven if tolerance.is_proven else guessed)
+
+
+def test_a_time_that_keeps_its_distance_from_the_run_needs_no_guess() -> None:
+    assert excuses(HOLD, held(7200, until=7200 + 900)) == []
+    assert excuses(HOLD, held(100, until=100 + 890)) == [Tolerance.NEARBY_TIME]
+
+
+def test_only_the_named_column_is_bookkeeping() -> None:
+    checker = trained([], [run("pay", row("users", id=1, visits=1, credit=1))], bookkeeping=["users.visits"])
+    assert excuses(checker, run("pay", row("users", id=1, visits=2, credit=1))) == [Tolerance.BOOKKEEPING]
+    assert excuses(checker, run("pay", row("users", id=1, visits=2, credit=2))) is None
 
 
 def test_a_rejection_that_a_serial_run_has_too_needs_no_guess() -> None:

@@ -249,6 +249,10 @@ class Deployment:
     def is_starting(self) -> bool:
         return any(copy.is_starting for copy in self.running)
 
+    def silence_after(self, sleep: float) -> float:
+        """Return the seconds of silence after which work that may sleep for this long counts as finished."""
+        return self.scenario.quiet or waits.QUIET_MIN + waits.SLEEP_MARGIN * sleep
+
     @property
     def can_skip_silence(self) -> bool:
         """Whether the apps' own timers are the only ones that matter.

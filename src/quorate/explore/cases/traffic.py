@@ -1,4 +1,4 @@
-"""Replays each kind of recorded request, and gives its faults and its conflicting pairs to the scheduler.
+"""Turns recorded requests into cases: each kind alone, and each pair that conflicts.
 
 Here, a case is a snapshot with one or two requests. The rest of the search treats these as a seed and its actions.
 
@@ -12,27 +12,26 @@ import json
 import re
 import time
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from itertools import combinations, cycle, permutations, takewhile
 from typing import Final, NamedTuple
 
 from quorate.explore.application.apps import ApplicationError
-from quorate.explore.application.idle import now
+from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.application.workload import AppTraits, Workload, effects_of
+from quorate.explore.application.workload import Workload, effects_of
+from quorate.explore.cases.planner import Planner, workload_of
 from quorate.explore.common.data import DataEntry
 from quorate.explore.common.language import tr
-from quorate.explore.common.tasks import together
-from quorate.explore.experiments.race import races_between
-from quorate.explore.explain.findings import Result, route_of, stable_resource
+from quorate.explore.explain.findings import route_of, stable_resource
 from quorate.explore.explain.ranking import is_only_a_time
 from quorate.explore.judge.comparison import changes_between
-from quorate.explore.judge.noise import Noise, Writes, is_named
-from quorate.explore.learn import idle_work, restarts, survey, timers
+from quorate.explore.judge.noise import Noise, is_named
+from quorate.explore.learn import idle_work
+from quorate.explore.learn.alone import Alone, Attempt
 from quorate.explore.learn.survey import Survey
 from quorate.explore.plan import order, reduction
 from quorate.explore.plan.selection import Selection, case_id
@@ -40,10 +39,9 @@ from quorate.explore.requests import pairs
 from quorate.explore.requests.kinds import Contender, RecordedTraffic, RequestKind, Sample, own_steps
 from quorate.explore.requests.pairs import Login, Pair
 from quorate.explore.run.case import Case, Profile
-from quorate.explore.run.examination import RUN_ERRORS
-from quorate.explore.run.experiment import Experiment
 from quorate.explore.run.oracle import Oracle
 from quorate.explore.run.runner import Recording, Runner
+from quorate.explore.scenario import Scenario
 from quorate.explore.scheduler import Batch, Source
 
 _REFUSED_LOGIN: Final = (200, 302, 303, 401, 403, 419)
@@ -58,21 +56,22 @@ class _Replayed(NamedTuple):
     """A kind of request that has been replayed successfully on its own."""
 
     kind: RequestKind
-    oracle: Oracle
+    alone: Alone
     workload: Workload
-    writes: Writes
-    step_count: int
-    """The number of its steps, including the ambient ones."""
+
+    @property
+    def oracle(self) -> Oracle:
+        return self.alone.oracle
 
     @property
     def has_written(self) -> bool:
         return bool(effects_of(self.workload.steps) or self.workload.irregular)
 
     @property
-    def background_work(self) -> set[order.Subject]:
-        """The jobs that the request starts, and the timers that may act on its data."""
+    def subjects(self) -> set[order.Subject]:
+        """The route, and the jobs that the request starts."""
         jobs = {order.Subject("jobs", step.point.app) for step in self.workload.effects if not step.in_request}
-        return jobs | {order.Subject("timers", app) for app in self.oracle.case.profile.recovering_apps}
+        return jobs | order.routes([self.kind.name])
 
     def includes(self, other: "_Replayed") -> bool:
         """Return whether this kind makes it unnecessary to race ``other`` against other kinds.
@@ -98,31 +97,78 @@ class _WorkingPair(NamedTuple):
     """Whether both requests change one row, or the result of a statement depends on the other request."""
 
 
+class Replays:
+    """The kinds of some recorded traffic that are to be replayed, with the most promising first."""
+
+    def __init__(self, traffic: RecordedTraffic, scenario: Scenario, selection: Selection, profile: Profile) -> None:
+        kinds = [kind for kind in traffic.kinds if not scenario.skips(route_of(kind.name))]
+        self.kinds = [kind for kind in _most_promising_first(kinds) if selection.may_need(kind.name)]
+        self.traffic = traffic
+        self._scenario = scenario
+        self._profile = profile
+
+    async def prepare(self, runner: Runner) -> None:
+        """Let a runner watch the idle apps on the recorded data, before it performs a run of these cases."""
+        if self._profile.polled and self.kinds:
+            snapshots = [sample.snapshot for kind in self.traffic.kinds for sample in kind.samples]
+            fullest = max(snapshots, key=lambda snapshot: sum(map(len, snapshot.stores.values())))
+            await runner.load(Case({}, self._profile, fullest))
+            await idle_work.learn_polls(runner.deployment)
+
+    def attempts(self) -> dict[str, Iterator[Attempt]]:
+        return {kind.name: map(partial(self._attempt, kind), kind.samples[:_SAMPLES_TRIED]) for kind in self.kinds}
+
+    def _attempt(self, kind: RequestKind, sample: Sample) -> Attempt:
+        def require_success(_: Runner, replay: Recording) -> None:
+            _require_success(sample, replay, must_write=kind.has_written)
+
+        case = Case({kind.name: sample.request}, self._profile, sample.snapshot, case_id([kind.name]), kind.ambient)
+        oracle = Oracle(case, Noise(self._scenario.ignore, self.traffic.bookkeeping))
+        return Attempt(oracle, kind.name, require_success, sample.status == HTTPStatus.ACCEPTED)
+
+
 class TrafficCases:
-    """The cases of some recorded traffic. Call ``replay``, and then give ``sources`` to the scheduler."""
+    """The cases of the kinds that a survey has replayed."""
 
     def __init__(
-        self, traffic: RecordedTraffic, runners: Sequence[Runner], selection: Selection, result: Result
+        self, replays: Replays, surveyed: Survey, planner: Planner, scenario: Scenario, selection: Selection
     ) -> None:
-        self._scenario = runners[0].scenario
-        self._profile = runners[0].profile
-        self._traffic = traffic
-        self._ambient = {point for kind in traffic.kinds for point in kind.ambient}
-        self._runners = runners
+        self._scenario = scenario
+        self._traffic = replays.traffic
+        self._planner = planner
         self._selection = selection
-        self._result = result
-        self._ignore = [*self._scenario.ignore, *traffic.bookkeeping]
-        self._idle_noise = Noise(self._ignore)
-        """The data that restarts and slow timers change by themselves."""
-        self._start = Workload((), ())
-        self._replayed: dict[str, _Replayed] = {}
-        self._problems: dict[str, str] = {}
-        """For each kind that cannot be replayed, the reason."""
-        self._idle_routes: set[str] = set()
+        kinds = {kind.name: kind for kind in sorted(replays.kinds, key=lambda kind: kind.name)}
+        working = {name: surveyed.actions[name] for name in kinds if name in surveyed.actions}
+        replayed = [_Replayed(kinds[name], alone, workload_of(alone)) for name, alone in working.items()]
+        self._replayed = {each.kind.name: each for each in replayed if each.has_written}
+        self._problems = {name: str(error) for name, error in surveyed.problems.items() if name in kinds}
+        self._unreplayed = sorted(kinds.keys() - working.keys() - self._problems.keys())
+        self._idle_routes = set(map(route_of, working)) - set(map(route_of, self._replayed))
         self._uncombined: list[str] = []
         self._have_met: dict[str, bool] = {}
         """For each tried pair of routes that update one table, whether they have used the same row."""
-        self.apps: dict[str, AppTraits] = {}
+        for first, second in permutations(self._replayed.values(), 2):
+            first.oracle.noise.adopt_caches(second.oracle.noise)
+
+    def require_writes(self) -> None:
+        """Raise ApplicationError if no kind can be searched."""
+        if not self._replayed:
+            reason = "can be replayed" if self._problems else "has succeeded and has written any data"
+            raise ApplicationError(f"none of the {self._traffic.request_count} recorded requests {reason}")
+
+    def replay_gaps(self) -> Iterator[str]:
+        if self._unreplayed:
+            names = ", ".join(self._unreplayed)
+            yield tr("These requests, because the budget has left no time to replay them: {names}.", names=names)
+        problems = dict(self._problems)
+        for route, status in self._traffic.unreached.items():
+            if not self._scenario.skips(route) and not self._selection.replay:
+                problems[route] = (
+                    f"no recorded request succeeded (status {status}). Check that the tests can log in, and that "
+                    "their token has not expired."
+                )
+        for name, problem in sorted(problems.items()):
+            yield f'{name}, because {problem}\nTo do without it, set skip = ["{route_of(name)}"].'
 
     @property
     def workloads(self) -> list[Workload]:
@@ -151,134 +197,6 @@ class TrafficCases:
             names = ", ".join(sorted(self._uncombined))
             yield tr("Pairs for which no saved data let both requests succeed alone: {names}", names=names)
 
-    # ---- Each kind alone
-
-    async def replay(self, deadline: float) -> None:
-        """Replay the kinds until the event loop's time reaches ``deadline``. Raises ApplicationError if none works."""
-        kinds = [kind for kind in self._traffic.kinds if not self._scenario.skips(route_of(kind.name))]
-        waiting = [kind for kind in reversed(_most_promising_first(kinds)) if self._selection.may_need(kind.name)]
-        if self._selection.replay and not waiting:
-            return
-        for route, status in self._traffic.unreached.items():
-            if not self._scenario.skips(route) and not self._selection.replay:
-                self._problems[route] = (
-                    f"no recorded request succeeded (status {status}). Check that the tests can log in, and that "
-                    "their token has not expired."
-                )
-        await together(self._replay_share(runner, waiting, deadline) for runner in self._runners)
-        if waiting:
-            names = ", ".join(sorted(kind.name for kind in waiting))
-            gap = tr("These requests, because the budget has left no time to replay them: {names}.", names=names)
-            self._result.gaps.append(gap)
-        for name, problem in sorted(self._problems.items()):
-            self._result.gaps.append(f'{name}, because {problem}\nTo do without it, set skip = ["{route_of(name)}"].')
-        self._idle_routes = set(map(route_of, self._replayed))
-        self._replayed = {name: replayed for name, replayed in sorted(self._replayed.items()) if replayed.has_written}
-        self._idle_routes -= set(map(route_of, self._replayed))
-        if not self._replayed:
-            reason = (
-                "can be replayed"
-                if self._problems.keys() - self._traffic.unreached.keys()
-                else "has succeeded and has written any data"
-            )
-            raise ApplicationError(f"none of the {self._traffic.request_count} recorded requests {reason}")
-        self.apps = survey.traits(self._runners[0])
-        for first, second in permutations(self._replayed.values(), 2):
-            first.oracle.noise.adopt_caches(second.oracle.noise)
-        await self._learn_idle_noise()
-
-    async def learn_polls(self, runner: Runner) -> None:
-        """Let a runner watch the idle apps on the recorded data, before it performs a run of these cases."""
-        if self._profile.polled:
-            snapshots = [sample.snapshot for kind in self._traffic.kinds for sample in kind.samples]
-            fullest = max(snapshots, key=lambda snapshot: sum(map(len, snapshot.stores.values())))
-            await runner.load(Case({}, self._profile, fullest))
-            await idle_work.learn_polls(runner.deployment)
-
-    async def _replay_share(self, runner: Runner, waiting: list[RequestKind], deadline: float) -> None:
-        """Replay kinds from the shared ``waiting`` list until it is empty, or the time is up.
-
-        If the application has no workers, the runner saves time by waiting for background work only once, at the end.
-        If it then sees any, it replays its kinds again with a wait after each.
-        """
-        if runner is self._runners[0] or self._scenario.setup:  # The other processes have seen no request yet.
-            runner.replace_processes()
-        has_workers = bool(self._profile.background_apps)
-        if waiting:
-            await self.learn_polls(runner)
-        share = []
-        while waiting and (now() < deadline or not self._replayed):
-            share.append(waiting.pop())
-            await self._replay_kind(runner, share[-1], waits_long=has_workers)
-        if share and not has_workers and await self._has_late_work(runner, share):
-            for kind in share:
-                if now() < deadline or kind is share[0]:
-                    await self._replay_kind(runner, kind, waits_long=True)
-                elif self._replayed.pop(kind.name, None):
-                    waiting.append(kind)
-
-    async def _has_late_work(self, runner: Runner, kinds: Sequence[RequestKind]) -> bool:
-        """Run each kind again and wait. Return whether the number of steps differs from that of the earlier replays."""
-        expected = runner.deployment.traffic.step_count
-        for replayed in [self._replayed[kind.name] for kind in kinds if kind.name in self._replayed]:
-            await replayed.oracle.load(runner)
-            await runner.record(replayed.workload.schedule)
-            expected += replayed.step_count
-        await runner.deployment.wait_at_most(runner.deployment.timer_wait)
-        return runner.deployment.traffic.step_count != expected
-
-    async def _replay_kind(self, runner: Runner, kind: RequestKind, *, waits_long: bool) -> None:
-        self._replayed.pop(kind.name, None)
-        for sample in kind.samples[:_SAMPLES_TRIED]:
-            try:
-                self._replayed[kind.name] = await self._replay_sample(runner, kind, sample, waits_long=waits_long)
-            except RUN_ERRORS as error:
-                self._problems[kind.name] = str(error)
-            else:
-                self._problems.pop(kind.name, None)
-                return
-
-    async def _replay_sample(self, runner: Runner, kind: RequestKind, sample: Sample, *, waits_long: bool) -> _Replayed:
-        deletions = frozenset([kind.name] if kind.deletes_named_row else ())
-        profile = replace(self._profile, effects={}, ambient=kind.ambient, deletions=deletions)
-        case = Case({kind.name: sample.request}, profile, sample.snapshot, case_id([kind.name]))
-        oracle = Oracle(case, Noise(self._ignore))
-        await oracle.load(runner)
-        require_success = partial(_require_success, sample, must_write=kind.has_written)
-        repetition = await survey.record_twice(runner, kind.name, oracle, require_success, waits_long=waits_long)
-        workload = survey.common_steps(repetition.first.workload, repetition.second.workload)
-        step_count = len(workload.steps)
-        survey.require_stable_data(repetition, oracle)
-        steps = [*repetition.first.workload.steps, *repetition.second.workload.steps]
-        wakes_worker = workload.footprint.conflicts_with(profile.polled)
-        if all(step.in_request for step in steps) and not wakes_worker and sample.status != 202:
-            case.profile = replace(case.profile, is_synchronous=True, synchronous_actions=frozenset([kind.name]))
-        workload = workload._replace(steps=own_steps(workload.steps, kind.ambient))
-        writes = Writes(runner.seed, repetition.second.observation.data)
-        return _Replayed(kind, oracle, workload, writes, step_count)
-
-    async def _learn_idle_noise(self) -> None:
-        if not self._profile.recovering_apps:
-            return
-        replays = sorted(self._replayed.values(), key=lambda replayed: replayed.oracle.case.profile.is_synchronous)
-        writes = [replayed.writes for replayed in replays]
-        await together(map(replays[0].oracle.load, self._runners))
-        at_restart: list[Writes] = []
-        self._start = await survey.record_restarts(self._runners[0], at_restart)
-        for restart in at_restart:
-            self._idle_noise.learn_restart(*restart, writes)
-        first = replays[0].oracle.case
-        first.profile = replace(first.profile, spared_tables=frozenset(self._idle_noise.process_resources))
-        learned = await restarts.learn(self._runners[0])
-        first.profile = replace(first.profile, restarts=learned)
-        await timers.learn_housekeeping(self._runners, self._idle_noise, Survey((), self.apps, writes, self._start))
-        for replayed in self._replayed.values():
-            replayed.oracle.noise.adopt(self._idle_noise)
-            case = replayed.oracle.case
-            case.profile = replace(case.profile, spared_tables=first.profile.spared_tables, restarts=learned)
-            if case.profile.is_synchronous and not replayed.workload.footprint.conflicts_with(self._start.footprint):
-                case.profile = replace(case.profile, recovering_apps=frozenset())
-
     # ---- The sources of experiments
 
     def sources(self) -> list[Source]:
@@ -293,19 +211,15 @@ class TrafficCases:
                 largest.append(replayed)
         for first, second in combinations(sorted(largest, key=lambda replayed: replayed.kind.name), 2):
             names = [first.kind.name, second.kind.name]
-            if self._selection.has_case(names) and any(self._races(first.workload, second.workload)):
+            if self._selection.has_case(names) and any(self._planner.races(first.workload, second.workload)):
                 source = self._pairs(pairs.of_two_kinds(first.kind, second.kind), names)
                 ranked.append((0 if first.kind.updated & second.kind.updated else 3, source))
         for replayed in replays:
             name = replayed.kind.name
-            has_races = any(self._races(replayed.workload, replayed.workload))
+            has_races = any(self._planner.races(replayed.workload, replayed.workload))
             if self._selection.has_case([name]):
-                if has_races:
-                    ranked.append(
-                        (1, Source(f"{name}, sent twice", partial(self._repeat, replayed), order.routes([name])))
-                    )
-                faults = partial(self._faults, replayed)
-                ranked.append((4, Source(f"Faults in {name}", faults, replayed.background_work, has_faults=True)))
+                ranked.append((1 if has_races else 4, Source(name, partial(self._alone, replayed), replayed.subjects)))
+                ranked += [(4, probe) for probe in self._planner.probes([replayed.alone])]
             for login, letter in (Login.SAME, "b"), (Login.OWN, "c"):
                 names = [name, _variant(name, letter)]
                 candidates = list(pairs.of_one_kind(replayed.kind, login))
@@ -324,7 +238,9 @@ class TrafficCases:
             groups[contender.route, contender.rule].append(contender)
         for letter, ((route, _), contenders) in zip(cycle(_CONTEST_LETTERS), sorted(groups.items())):
             guests = [other for other in [host, *self._replayed.values()] if route_of(other.kind.name) == route]
-            guest = next((other.kind for other in guests if any(self._races(host.workload, other.workload))), None)
+            guest = next(
+                (other.kind for other in guests if any(self._planner.races(host.workload, other.workload))), None
+            )
             if guest is None:
                 continue
             names, status = [host.kind.name, _variant(guest.name, letter)], guest.samples[0].status
@@ -332,42 +248,8 @@ class TrafficCases:
             if self._selection.has_case(names):
                 yield self._pairs(candidates[:_CONTENDERS_TRIED], names)
 
-    def _races(self, first: Workload, second: Workload) -> Iterator[Experiment]:
-        """Yield the races lazily, because a large application has thousands of pairs with hundreds of steps each."""
-        for race in races_between(first, second, self.apps) if self._scenario.races else ():
-            paused, competitor = (first, second) if race.schedule == first.schedule else (second, first)
-            is_in_login = all(
-                step.point in self._ambient and step.occurrence == 1 and not step.footprint.writes
-                for step in paused.steps[: paused.steps.index(race.step) + 1]
-            )
-            if not is_in_login and reduction.is_needed(race, paused.steps, competitor.footprint):
-                yield race
-
-    async def _repeat(self, replayed: _Replayed, runner: Runner) -> Batch:
-        await replayed.oracle.load(runner)
-        return Batch(replayed.oracle, list(self._races(replayed.workload, replayed.workload)))
-
-    async def _faults(self, replayed: _Replayed, runner: Runner) -> Batch:
-        oracle, workloads = replayed.oracle, [replayed.workload]
-        await oracle.load(runner)
-        experiments_of = partial(order.experiments, apps=self.apps, races=self._scenario.races)
-        further = []
-        if runner.can_pass_time and runner.profile.recovering_apps:
-            probe = timers.TimerProbe(oracle, Survey(workloads, self.apps, [replayed.writes], self._start))
-            overdue = await probe.probe_without_seed(runner, replayed.workload.schedule)
-            workloads += [overdue] if overdue else []
-            further = probe.stored_time_sources(replayed.workload.schedule, overdue, experiments_of)
-        experiments = experiments_of(workloads)
-        others = set(races_between(replayed.workload, replayed.workload, self.apps))
-        if (
-            not runner.profile.recovering_apps
-            and runner.profile.is_synchronous
-            and not self._scenario.retries(route_of(replayed.kind.name))
-        ):
-            others.update(reduction.needless_kills(experiments, replayed.workload))
-        return Batch(
-            oracle, [experiment for experiment in experiments if experiment not in others], workloads[1:], further
-        )
+    async def _alone(self, replayed: _Replayed, _: Runner) -> Batch:
+        return self._planner.batch([replayed.alone])
 
     async def _combine(self, candidates: Iterable[Pair], names: Sequence[str], runner: Runner) -> Batch | None:
         """Return the races of the first pair whose requests both work alone, if possible on the same row."""
@@ -405,8 +287,10 @@ class TrafficCases:
         host, guest = self._replayed[pair.host.name], self._replayed[pair.guest.name]
         host_name, guest_name = names if pair.host.name == names[0] else reversed(names)
         requests = {host_name: pair.sample.request, guest_name: pair.request}
-        profile = _joint_profile({host_name: host.oracle.case.profile, guest_name: guest.oracle.case.profile})
-        oracle = Oracle(Case(requests, profile, pair.sample.snapshot, case_id(names)), Noise(self._ignore))
+        case = _joint_case(
+            {host_name: host.alone, guest_name: guest.alone}, requests, pair.sample.snapshot, case_id(names)
+        )
+        oracle = Oracle(case, host.oracle.noise.blank())
         oracle.noise.adopt(host.oracle.noise)
         oracle.noise.adopt(guest.oracle.noise)
         await oracle.load(runner)
@@ -439,8 +323,8 @@ class TrafficCases:
         host = _serial_runs(host_first[0], guest_first[1], self._replayed[pair.host.name])
         guest = _serial_runs(guest_first[0], host_first[1], self._replayed[pair.guest.name])
         for name, runs in zip(oracle.case.actions, (host, guest), strict=True):
-            oracle.case.profile = oracle.case.profile.with_effects(name, effects_of(runs.alone.steps))
-        return Batch(oracle, list(self._races(*reduction.dependent_steps(host, guest))))
+            oracle.case.habits[name] = oracle.case.habits[name]._replace(effects=effects_of(runs.alone.steps))
+        return Batch(oracle, list(self._planner.races(*reduction.dependent_steps(host, guest))))
 
 
 def _have_met(
@@ -494,20 +378,18 @@ def _variant(name: str, letter: str) -> str:
     return f"{name}{letter}" if "#" in name else f"{name} #1{letter}"
 
 
-def _joint_profile(profiles: dict[str, Profile]) -> Profile:
-    first, second = profiles.values()
-    return replace(
-        first,
-        is_synchronous=first.is_synchronous and second.is_synchronous,
-        synchronous_actions=frozenset(name for name, profile in profiles.items() if profile.is_synchronous),
-        cached_readers=tuple(name for name, profile in profiles.items() if profile.cached_readers),
-        deletions=frozenset(name for name, profile in profiles.items() if profile.deletions),
-        quiet=max(first.quiet, second.quiet),
-        longest_sleep=max(first.longest_sleep, second.longest_sleep),
-        recovering_apps=first.recovering_apps | second.recovering_apps,
-        ambient=first.ambient & second.ambient,
-        heartbeats=first.heartbeats | second.heartbeats,
-        effects={},
+def _joint_case(actions: Mapping[str, Alone], requests: Mapping[str, WebRequest], seed: Snapshot, prefix: str) -> Case:
+    """Return the case of a pair. The requests may have other effects on this seed, so these are learned again."""
+    first, second = (action.oracle.case for action in actions.values())
+    return Case(
+        requests,
+        first.profile if first.profile.recovering_apps else second.profile,
+        seed,
+        prefix,
+        first.ambient & second.ambient,
+        {name: action.habit._replace(effects=Counter()) for name, action in actions.items()},
+        max(first.usual_sleep, second.usual_sleep),
+        max(first.longest_sleep, second.longest_sleep),
     )
 
 

@@ -80,6 +80,8 @@ class ActionResult(NamedTuple):
     """Whether all of its HTTP requests have a method that only asks for data, such as GET."""
     retried_error: DataEntry | None = None
     """The response to an earlier attempt, if that was a server error."""
+    deletion: bytes = b""
+    """The target of its only unsafe HTTP request, if that is a DELETE."""
 
     @property
     def status(self) -> int:
@@ -94,6 +96,8 @@ class Observation(NamedTuple):
     data: Sequence[DataEntry]
     later_reads: Sequence[ActionResult] = ()
     """The results of the actions that read through a cache, which were repeated after the data had been read."""
+    period: tuple[float, float] = (0.0, 0.0)
+    """The Unix times at which the run began and ended, on the apps' clocks but without a jump to a later time."""
 
 
 class ChangeKind(Enum):

@@ -161,7 +161,7 @@ async def _run_action(experiment: Experiment, run: Run) -> str | None:
 async def _let_workers_run(experiment: Experiment, run: Run) -> str | None:
     deployment, task = run.deployment, experiment.schedule[-1]
     await deployment.wait_at_most(task.wait if isinstance(task, Later) else 0.0)
-    await deployment.wait_until_idle(run.profile.longest_sleep)
+    await deployment.wait_until_idle(run.longest_sleep)
     for app in experiment.second_copies:
         copy = deployment.second_copies[app]
         has_looked = any(call.tap is copy.tap and call.footprint for call in run.trace.after_hit)

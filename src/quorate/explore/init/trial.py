@@ -12,12 +12,11 @@ from quorate.explore.application.deployment import Deployment
 from quorate.explore.application.idle import now
 from quorate.explore.application.launcher import Launcher
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.common import waits
 from quorate.explore.learn import idle_work
 from quorate.explore.requests import openapi
 from quorate.explore.requests.recorder import Recorder
 from quorate.explore.requests.senders import record_sources
-from quorate.explore.run.case import Case, Profile
+from quorate.explore.run.case import Case
 from quorate.explore.run.runner import Runner, RunnerSettings
 from quorate.explore.scenario import Scenario
 
@@ -52,8 +51,7 @@ class Trial:
             deployment = Deployment(scenario, application)
             await idle_work.start(deployment, "")
             self._report(f"ok: {', '.join([*(['schema'] if scenario.schema else []), *deployment.first_copies])}")
-            quiet = scenario.quiet or waits.QUIET_MIN
-            profile = await idle_work.learn(deployment, Profile(False, quiet, longest_sleep=quiet))
+            profile = await idle_work.learn(deployment)
             runner = Runner(deployment, profile, await application.servers.save(), RunnerSettings())
             recorder = Recorder(runner, lambda _: None)
             if not scenario.openapi:

@@ -132,7 +132,8 @@ class Checker:
             impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
             wrong = changes or (self._wrong_responses(pairs) if self.is_race else [])
             if not wrong and is_possible:
-                wrong = self._behind_masks(observation, serial, pairs)
+                wrong, nearby_times = self._behind_masks(observation, serial, pairs)
+                excuses += [Excuse(Tolerance.NEARBY_TIME, change) for change in nearby_times]
             stale = [] if wrong or impossible else self._stale_reads(observation, serial)
             if stale and self._may_stay_stale(observation):
                 excuses += [Excuse(Tolerance.STALE_CACHE, change) for change in stale]
@@ -141,8 +142,10 @@ class Checker:
             difference = Difference(tuple(wrong or stale), names, impossible, bool(stale))
             yield Comparison(actions, difference if wrong or stale or impossible else None, excuses)
 
-    def _behind_masks(self, observation: Observation, serial: Observation, pairs: Sequence[_Pair]) -> list[Change]:
-        """Return the differences in the masked values of two runs that are otherwise equal."""
+    def _behind_masks(
+        self, observation: Observation, serial: Observation, pairs: Sequence[_Pair]
+    ) -> tuple[list[Change], list[Change]]:
+        """Return the differences in the masked values of two runs that are otherwise equal, and the nearby times."""
         found, expected = list(observation.data), list(serial.data)
         for action, twin in pairs:
             is_compared = self.is_race and action.is_response_ordered and self._response(action) == self._response(twin)
@@ -151,7 +154,10 @@ class Checker:
                 expected.append(twin.response)
         compared = [[entry for entry in data if not self._is_cached(entry)] for data in (found, expected)]
         hidden = [[value for entry in data for value in self.noise.hidden_values(entry)] for data in compared]
-        return wrong_references(*hidden) + wrong_times(hidden[0], hidden[1], self.clock_shift)
+        (began, ended), (serial_began, serial_ended) = observation.period, serial.period
+        earliest, latest = began - serial_ended, ended - serial_began + self.clock_shift
+        distant, nearby = wrong_times(hidden[0], hidden[1], earliest, latest)
+        return wrong_references(*hidden) + distant, nearby
 
     # ---- Responses
 
@@ -510,6 +516,8 @@ class Checker:
 
     def _tolerance_for_entry(self, change: Change, sessions: Collection[str], *, has_failure: bool) -> Tolerance | None:
         entry = change.entry
+        if self.noise.is_bookkeeping(entry.resource):
+            return Tolerance.BOOKKEEPING
         if entry.resource in sessions and not change.was_in_seed:
             return Tolerance.SESSION
         if entry.ttl is None:
@@ -527,6 +535,8 @@ class Checker:
         value, expected = change.entry.fields.get(name, ""), change.expected.fields.get(name, "")
         if any(value.replace(shown, true) == expected for shown, true in self.true_dates.items()):
             return Tolerance.LATER_DATE
+        if self.noise.is_bookkeeping(change.entry.resource, name):
+            return Tolerance.BOOKKEEPING
         if has_failure and TIME in (value, expected) and without_times(value) == without_times(expected):
             return Tolerance.ACCESS_TIME
         is_new_job = self.has_workers and not change.entry.kind.is_message and not change.was_in_seed
@@ -534,8 +544,13 @@ class Checker:
 
 
 def changes_between(noise: Noise, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> list[Change]:
-    """Return all changes of the masked data, without tolerating any."""
-    return Checker(noise, before, ())._changes(noise.apply(before), noise.apply(after))
+    """Return all changes of the masked data, except for bookkeeping."""
+    changes = Checker(noise, before, ())._changes(noise.apply(before), noise.apply(after))
+    return [
+        change
+        for change in changes
+        if not all(noise.is_bookkeeping(change.entry.resource, name) for name in change.columns or [""])
+    ]
 
 
 def _is_idempotent(message: DataEntry) -> bool:

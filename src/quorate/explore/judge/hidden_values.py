@@ -14,8 +14,10 @@ from quorate.explore.judge.noise import HiddenValue, unix_seconds
 
 _UNIQUE_LENGTH: Final = 6
 """The minimum length of a value that counts as an id. A shorter random value may occur twice by chance."""
-_TIME_TOLERANCE: Final = 1800
-"""The seconds by which a time may differ, because the runs are minutes apart, and a retry's delay has jitter."""
+_ROUNDING: Final = 2
+"""The seconds by which a time may differ because it is rounded to whole seconds."""
+_NEARBY: Final = 1800
+"""The seconds of ``Tolerance.NEARBY_TIME``."""
 
 _Field = tuple[EntryKind, str, str]
 """The kind and the resource of an entry, and the name of a field."""
@@ -48,18 +50,26 @@ def _uses(values: Sequence[HiddenValue]) -> Counter[tuple[_Field, ...]]:
     return Counter(tuple(sorted(fields[text], key=str)) for text in sorted(ids))
 
 
-def wrong_times(found: Sequence[HiddenValue], expected: Sequence[HiddenValue], clock_shift: int) -> list[Change]:
-    """Return the times that differ by more than the passing of time explains."""
+def wrong_times(
+    found: Sequence[HiddenValue], expected: Sequence[HiddenValue], earliest: float, latest: float
+) -> tuple[list[Change], list[Change]]:
+    """Return the times that the passing of time does not explain: first the distant ones, and then the nearby ones.
+
+    A moment of this run is from ``earliest`` to ``latest`` seconds later than a moment of the expected one.
+    """
     times, expected_times = _times(found), _times(expected)
-    changes = []
+    distant: list[Change] = []
+    nearby: list[Change] = []
     for field, moments in times.items():
-        if len(moments) == len(expected_times[field]):
-            for (seconds, text), (usual, usual_text) in zip(
-                sorted(moments), sorted(expected_times[field]), strict=True
-            ):
-                if not -_TIME_TOLERANCE <= seconds - usual <= _TIME_TOLERANCE + clock_shift:
-                    changes.append(_change(field, text, f"about {usual_text}"))
-    return changes
+        if len(moments) != len(expected_times[field]):
+            continue
+        for (seconds, text), (usual, usual_text) in zip(sorted(moments), sorted(expected_times[field]), strict=True):
+            excess = max(earliest - (seconds - usual), (seconds - usual) - latest)
+            is_in_minutes = seconds % 60 == usual % 60 == 0
+            if seconds != usual and excess > (60 if is_in_minutes else _ROUNDING):
+                change = _change(field, text, f"about {usual_text}")
+                (distant if excess > _NEARBY else nearby).append(change)
+    return distant, nearby
 
 
 def _times(values: Sequence[HiddenValue]) -> defaultdict[_Field, list[tuple[float, str]]]:

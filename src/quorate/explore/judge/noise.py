@@ -143,9 +143,11 @@ class Noise:
 
     Args:
         ignore: Shell patterns for resources, and for fields as ``resource.field``.
+        bookkeeping: The resources and fields that seem to be logs or sessions: see ``Tolerance.BOOKKEEPING``.
     """
 
-    def __init__(self, ignore: Sequence[str] = ()) -> None:
+    def __init__(self, ignore: Sequence[str] = (), bookkeeping: Sequence[str] = ()) -> None:
+        self._bookkeeping = bookkeeping
         self.process_resources: set[str] = set()
         """The resources that only describe the running processes, such as a table of workers."""
         self.housekeeping: set[str] = set()
@@ -168,6 +170,10 @@ class Noise:
         """The entries that a restart alone adds or removes, in resources whose other entries are still compared."""
         self._normal_forms = _normal_forms(tuple(ignore), ())
 
+    def blank(self) -> "Noise":
+        """Return an instance with the same settings that has learned nothing."""
+        return Noise(self._ignore, self._bookkeeping)
+
     # ---- Masking
 
     def mask(self, entry: DataEntry) -> DataEntry | None:
@@ -188,7 +194,9 @@ class Noise:
         if normal is None or self.mask(entry) is None:
             return
         for name, mask in self._masks.get(normal.resource, {}).items():
-            for match in mask.pattern.finditer(normal.fields.get(name, "")) if mask.pattern else ():
+            if mask.pattern is None or self.is_bookkeeping(normal.resource, name):
+                continue
+            for match in mask.pattern.finditer(normal.fields.get(name, "")):
                 if match[0] not in mask.constants:
                     yield HiddenValue(normal, name, match[0], _PLACEHOLDERS[match.lastgroup])
 
@@ -234,6 +242,10 @@ class Noise:
 
     def _is_trace(self, masked: DataEntry) -> bool:
         return any(_shape(masked) == _shape(self._masked(trace)) for trace in self._traces)
+
+    def is_bookkeeping(self, resource: str, field: str = "") -> bool:
+        locations = [name for base in (resource, key_family(resource)) for name in (base, f"{base}.{field}")]
+        return any(fnmatchcase(location, pattern) for pattern in self._bookkeeping for location in locations)
 
     def _is_ignored(self, location: str) -> bool:
         return any(location == pattern or fnmatchcase(location, pattern) for pattern in self._ignore)
@@ -370,7 +382,8 @@ class Noise:
     def uneven(self, first: Sequence[DataEntry], second: Sequence[DataEntry]) -> dict[str, tuple[int, int]]:
         """Return each resource whose number of entries differs between two runs, with both numbers."""
         sizes = [Counter(entry.resource for entry in self.apply(data).elements()) for data in (first, second)]
-        return {name: (sizes[0][name], sizes[1][name]) for name in (sizes[0] - sizes[1]) + (sizes[1] - sizes[0])}
+        names = (sizes[0] - sizes[1]) + (sizes[1] - sizes[0])
+        return {name: (sizes[0][name], sizes[1][name]) for name in names if not self.is_bookkeeping(name)}
 
     @property
     def not_compared(self) -> dict[str, list[str]]:

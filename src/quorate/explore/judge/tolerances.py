@@ -32,6 +32,8 @@ class Tolerance(Enum):
     STALE_CACHE = _GUESSED, "After a failure, a reader may get a wrong response until the cache expires"
     EXPIRING_KEY = _GUESSED, "A key that expires may be a lock, a cache or a worker's note"
     SESSION = _GUESSED, "A failed action may leave a session whose key the caller has not learned"
+    BOOKKEEPING = _GUESSED, "A log, or data that even reading requests change, may not matter"
+    NEARBY_TIME = _GUESSED, "A generated time may differ by up to half an hour, as after a delayed retry"
     ACCESS_TIME = _GUESSED, "A failed action may change the time of the last access"
     ATTEMPTS = _GUESSED, "A job may keep a record of its attempts"
     QUEUE = _GUESSED, "Data that idle workers poll may belong to their queue, and all other data is right"

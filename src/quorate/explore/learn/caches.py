@@ -5,7 +5,6 @@ search compares what the next reader gets instead. It knows no library, and reco
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 from os.path import commonprefix
 
 from quorate.explore.application.workload import Workload, effects_of
@@ -15,27 +14,28 @@ from quorate.explore.run.oracle import Oracle
 from quorate.explore.run.runner import Recording, Runner
 
 
-async def learn(runner: Runner, oracle: Oracle, alone: Recording) -> None:
-    """Check whether an action fills a cache. If so, tell the oracle's noise and the profile of its case.
+async def learn(runner: Runner, oracle: Oracle, alone: Recording) -> bool:
+    """Tell the oracle's noise about the cache that an action fills. Return whether it does nothing else.
 
-    That is so if its repetition gets the same response with fewer queries, and omits no write but those of the cache.
-    The cache consists of the keys that the repetition does not write, so it includes no counter and no shopping cart.
+    It fills one if its repetition gets the same response with fewer queries, and omits no write but those of
+    the cache. The cache consists of the keys that the repetition does not write, so it includes no counter and no
+    shopping cart.
     """
-    workload, noise, case = alone.workload, oracle.noise, oracle.case
+    workload, noise = alone.workload, oracle.noise
     writes_keys = any(step.point.service == "redis" for step in workload.effects)
     if not writes_keys or not _query_count(workload) or not all(step.in_request for step in workload.steps):
-        return
+        return False
     (action,) = workload.schedule
     miss, hit = await runner.record((action, action))
     omitted = effects_of(miss.workload.steps) - effects_of(hit.workload.steps)
     if _query_count(hit.workload) >= _query_count(miss.workload) or any(point.service != "redis" for point in omitted):
-        return
+        return False
     first, again = hit.observation.actions
     if first.is_safe and first.status == again.status:  # A field such as "cached" may tell a hit from a miss.
         for response in filter(None, (first.response, again.response)):
             noise.learn(("a miss and a hit", action), [response])
     if _response(noise, miss) != _response(noise, hit):
-        return
+        return False
     filled = _changed_keys(noise, runner.seed, miss.observation.data)
     changed_again = set(map(key_family, _changed_keys(noise, miss.observation.data, hit.observation.data)))
     written_again = tuple(name for step in hit.workload.steps if step.footprint.writes for name in step.point.names)
@@ -44,15 +44,14 @@ async def learn(runner: Runner, oracle: Oracle, alone: Recording) -> None:
     # A request with an idempotency key also omits its real work, whose keys the repetition does not read. Only a safe
     # method promises that it has no such work (RFC 9110, section 9.2.1).
     if not first.is_safe and not all(name.lower().endswith(read_again) for name in cache):
-        return
+        return False
     if cache:
         noise.caches |= cache
         has_random_names = filled != _changed_keys(noise, runner.seed, alone.observation.data)
         if has_random_names and (prefix := commonprefix(list(filled))):  # noqa: RUF071
             noise.cache_prefixes.add(prefix)
     # An action that also writes other data is not repeated after a run, because it could repair the damage.
-    if cache and not hit.workload.effects:
-        case.profile = replace(case.profile, cached_readers=tuple(sorted({*case.profile.cached_readers, str(action)})))
+    return bool(cache) and not hit.workload.effects
 
 
 def _query_count(workload: Workload) -> int:

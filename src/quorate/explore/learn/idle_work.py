@@ -1,6 +1,6 @@
 """Starts the apps for the first time, and watches what they do while no action runs."""
 
-from dataclasses import replace
+from collections.abc import Sequence
 
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.common import waits
@@ -20,30 +20,12 @@ async def start(deployment: Deployment, reset: str) -> None:
     deployment.moves_running_clocks = all(map(deployment.application.has_live_clock, deployment.running))
 
 
-async def learn(deployment: Deployment, assumed: Profile) -> Profile:
-    """Run ``setup`` on apps that have just started. Return the profile with the work that they do by themselves."""
-    traffic = deployment.traffic
-    profile = replace(assumed, recovering_apps=assumed.recovering_apps | traffic.unprompted)
-    traffic.unprompted.clear()
-    if not profile.is_synchronous:
-        await deployment.wait_until_idle(max(profile.quiet, waits.START_QUIET))
-    elif profile.recovering_apps:
-        # A request at startup may have been the first poll, so wait for another.
-        await deployment.wait_at_most(waits.START_QUIET)
-    await deployment.require("setup", deployment.scenario.setup)
-    looks_for_work = traffic.unprompted or any(copy.tap.is_subscriber for copy in deployment.running)
-    if looks_for_work or not profile.is_synchronous:
-        profile = await _learn_background(deployment, profile)
-    else:
-        traffic.background.clear()
-    traffic.is_learning = False
-    traffic.catalog = await deployment.servers.catalog()
-    deployment.tolerates_deaths = True
-    return profile
-
-
-async def _learn_background(deployment: Deployment, profile: Profile) -> Profile:
+async def learn(deployment: Deployment) -> Profile:
+    """Run ``setup`` on apps that have just started. Return the work that they do by themselves."""
     traffic, scenario = deployment.traffic, deployment.scenario
+    active_at_startup = frozenset(traffic.unprompted)
+    await deployment.wait_until_idle(max(scenario.quiet or 0.0, waits.START_QUIET))
+    await deployment.require("setup", scenario.setup)
     if scenario.setup:
         traffic.touch()
         await deployment.wait_until_idle(scenario.quiet or waits.TIMER_WAIT)
@@ -52,17 +34,23 @@ async def _learn_background(deployment: Deployment, profile: Profile) -> Profile
     traffic.unprompted.clear()
     traffic.learned_footprints.clear()
     await deployment.wait_at_most(deployment.timer_wait)
-    workers = {
+    workers = frozenset(
         name
         for name, copy in deployment.first_copies.items()
         if name in traffic.unprompted or copy.tap.is_subscriber or not copy.process.app.is_web_app
-    }
-    return replace(
-        profile,
-        is_synchronous=False,
-        polled=union([profile.polled, *traffic.learned_footprints]),
-        background_apps=profile.background_apps | workers,
-        recovering_apps=profile.recovering_apps | workers,
+    )
+    traffic.is_learning = False
+    traffic.catalog = await deployment.servers.catalog()
+    deployment.tolerates_deaths = True
+    return Profile(workers, active_at_startup | workers, union(traffic.learned_footprints))
+
+
+def merged(profiles: Sequence[Profile]) -> Profile:
+    """Return the work that any of several deployments has shown."""
+    return Profile(
+        frozenset(app for profile in profiles for app in profile.background_apps),
+        frozenset(app for profile in profiles for app in profile.recovering_apps),
+        union(profile.polled for profile in profiles),
     )
 
 

@@ -11,7 +11,6 @@ silent once the clock has gone back.
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorate.explore.application.apps import ApplicationError
@@ -64,15 +63,11 @@ class _Reaction(NamedTuple):
 
 async def learn(runner: Runner) -> Restarts:
     """Compare a restart with running processes, after the first action of the runner's case."""
-    deployment, case = runner.deployment, runner.case
-    profile = case.profile
+    deployment, profile = runner.deployment, runner.profile
     can_keep_running = deployment.moves_running_clocks and not profile.spared_tables and not deployment.has_sessions
     if can_keep_running and runner.can_pass_time and profile.recovering_apps:
         with suppress(ApplicationError):  # Some programs do not run with a later clock. The probes report that.
-            try:
-                return await _compare(runner)
-            finally:
-                case.profile = replace(case.profile, restarts=profile.restarts)
+            return await _compare(runner)
         runner.replace_processes()
     return Restarts()
 
@@ -107,11 +102,11 @@ async def _compare(runner: Runner) -> Restarts:
 async def _react(runner: Runner, run: Run, assumed: Restarts) -> _Reaction:
     case, clocks = runner.case, runner.deployment.application.clocks
     assert clocks is not None
-    case.profile = replace(case.profile, restarts=assumed)
+    run.restarts = assumed
     action = next(iter(case.actions))
     caller = await run.act(action)
     await run.wait_for_usual_effects(action)
-    has_worked = not caller.failure and effects_of(run.trace.steps) >= case.profile.effects[action]
+    has_worked = not caller.failure and effects_of(run.trace.steps) >= case.effects(action)
     with run.traffic.watching(clocks.unix_time) as prompt:
         await run.pass_time(Later(runner.scenario.later, wait=runner.polling_wait))
     with run.traffic.watching(clocks.unix_time) as slow:

@@ -1,192 +1,146 @@
-"""The first fault-free runs. They show which requests each action sends, and how long the apps sleep."""
+"""The order of the first fault-free runs: each action alone, a check for late work, restarts, and slow timers.
 
-import json
-from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import replace
-from functools import partial
+The scenario's actions and the recorded requests take the same steps. They differ only in where their seeds come from.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from quorate.errors import QuorateError
 from quorate.explore.application.apps import ApplicationError
-from quorate.explore.application.deployment import SecondCopyError
 from quorate.explore.application.events import ANY_APP
-from quorate.explore.application.workload import AppTraits, Later, Workload, effects_of
-from quorate.explore.common import waits
+from quorate.explore.application.idle import now
+from quorate.explore.application.workload import AppTraits, Later, Workload
 from quorate.explore.common.tasks import together
-from quorate.explore.judge.noise import Writes
-from quorate.explore.learn import caches, heartbeats
-from quorate.explore.run.case import LateWorkError
-from quorate.explore.run.oracle import Oracle
-from quorate.explore.run.runner import Recording, Runner
+from quorate.explore.learn import alone, restarts, timers
+from quorate.explore.learn.alone import Alone, Attempt
+from quorate.explore.run.case import Profile
+from quorate.explore.run.examination import RUN_ERRORS
+from quorate.explore.run.runner import Runner
 from quorate.explore.services import SERVICES
+
+Candidates = Callable[[], Mapping[str, Iterable[Attempt]]]
+"""Returns, with new oracles, the attempts for each action. The first that works is used."""
 
 
 class Survey(NamedTuple):
-    """The conclusions from the first recordings."""
+    """The conclusions from the first recordings. The cases of its actions have the final profile."""
 
-    workloads: Sequence[Workload]
+    actions: Mapping[str, Alone]
+    problems: Mapping[str, QuorateError]
+    """For each recorded request that does not work, the reason."""
     apps: Mapping[str, AppTraits]
-    writes: Sequence[Writes]
+    profile: Profile
     start: Workload
     """The requests that the apps send whenever they start."""
 
 
-class Repetition(NamedTuple):
-    """Two runs of an action on one runner."""
-
-    runner: Runner
-    first: Recording
-    second: Recording
-
-
-async def survey(runners: Sequence[Runner], oracle: Oracle) -> Survey:
-    """Record each action twice, and a restart of the idle apps. This also completes the profile of the oracle's case.
+async def survey(runners: Sequence[Runner], candidates: Candidates, deadline: float) -> Survey:
+    """Record the actions in the order given. Once one works, no recorded request begins after ``deadline``.
 
     Raises:
-        ApplicationError: An action or the check fails, or the data differs between runs.
+        QuorateError: One of the scenario's own actions or its check fails, or the data differs between its runs.
     """
-    scenario, profile = runners[0].scenario, oracle.case.profile
-    actions = list(scenario.actions)
-    # For a synchronous application, the first runner runs all actions, because that runner later checks that none of
-    # them starts background work.
-    recorders = runners[:1] if profile.is_synchronous else runners
-    restarts: list[Writes] = []
-    start = Workload((), ())
-
-    async def record_share(runner: Runner) -> list[Repetition]:
-        nonlocal start
-        share = actions[recorders.index(runner) :: len(recorders)] if runner in recorders else []
-        repetitions = [
-            await record_twice(
-                runner, action, oracle, partial(_require_success, runner), waits_long=not profile.is_synchronous
-            )
-            for action in share
-        ]
-        # Restarts are recorded last. New processes may register themselves in the data, and these entries would
-        # otherwise be attributed to the actions.
-        if runner is runners[-1] and profile.recovering_apps:
-            if share:
-                await runner.watch_for_late_work()  # Watch first, because a restart would cancel delayed work.
-            start = await record_restarts(runner, restarts)
-        elif not share and profile.is_synchronous:
-            # This runner has nothing to record, so it uses the time to start its second copies.
-            await runner.record((actions[0],), first_entrance=1)
-        return repetitions
-
-    repetitions = [repetition for share in await together(map(record_share, runners)) for repetition in share]
-    writes = [Writes(runner.seed, second.observation.data) for runner, _, second in repetitions]
-    for restart in restarts:
-        oracle.noise.learn_restart(*restart, writes)
-    oracle.case.profile = replace(oracle.case.profile, spared_tables=frozenset(oracle.noise.process_resources))
-    for repetition in repetitions:
-        require_stable_data(repetition, oracle)
-
-    workloads = [common_steps(first.workload, second.workload) for _, first, second in repetitions]
-    if profile.is_synchronous and any(workload.irregular for workload in workloads):
-        raise LateWorkError  # The late work of one action may have run during the request of another.
-    workloads.sort(key=lambda workload: actions.index(str(workload.schedule[0])))
-    return Survey(workloads, traits(runners[0]), writes, start)
+    profile, scenario = runners[0].profile, runners[0].scenario
+    # Without workers, work after a response is rare. So the search saves time by waiting for it only once, at the end.
+    recordings = _Recordings(candidates(), deadline, waits_long=bool(profile.background_apps))
+    if any(await together(map(recordings.serve, runners))):
+        recordings = _Recordings(candidates(), deadline, waits_long=True)
+        await together(map(recordings.serve, runners))
+    for name in scenario.actions:
+        if name in recordings.problems:
+            raise recordings.problems[name]
+    actions = {name: recordings.actions[name] for name in recordings.names if name in recordings.actions}
+    apps, start = _traits(runners[0]), Workload((), ())
+    if actions and profile.recovering_apps:
+        profile, start = await _learn_idle_apps(runners, list(actions.values()))
+    for name, action in list(actions.items()):
+        try:
+            alone.require_stable_data(action, scenario.ignore)
+        except ApplicationError as error:
+            if name in scenario.actions:
+                raise
+            recordings.problems[name] = error
+            del actions[name]
+    return Survey(actions, recordings.problems, apps, profile, start)
 
 
-async def record_twice(
-    runner: Runner, action: str, oracle: Oracle, require_success: Callable[[Recording], None], *, waits_long: bool
-) -> Repetition:
-    """Record an action twice, and once on the second copies. Raises ApplicationError if it does not always work."""
-    scenario, case = runner.scenario, oracle.case
+class _Recordings:
+    """One pass over the actions, which the runners share."""
 
-    async def record(silence: float) -> Recording:
-        (recording,) = await runner.record((action,), silence=silence, learns_sleeps=False)
-        require_success(recording)
-        failure = await runner.check()
-        if failure:
-            raise ApplicationError(f"after {action}, without any fault, {failure}")
-        return recording
+    def __init__(self, candidates: Mapping[str, Iterable[Attempt]], deadline: float, *, waits_long: bool) -> None:
+        self.names = list(candidates)
+        self.actions: dict[str, Alone] = {}
+        self.problems: dict[str, QuorateError] = {}
+        self._waiting = iter(candidates.items())
+        self._deadline = deadline
+        self._waits_long = waits_long
 
-    first_silence = (scenario.quiet or waits.TIMER_WAIT) if waits_long else 0.0
-    first, second, silence = await _record_without_heartbeats(runner, action, oracle, record, first_silence)
-    effects = case.profile.effects[action]
-    oracle.add(runner, first)
-    oracle.add(runner, second)
+    async def serve(self, runner: Runner) -> bool:
+        """Record actions until none is left. Return whether the short waits may have missed a part of their work."""
+        share = []
+        for name, attempts in self._waiting:
+            for attempt in attempts:
+                if attempt.oracle.case.is_recorded and self.actions and now() > self._deadline:
+                    break
+                share.append(name)
+                try:
+                    self.actions[name] = await alone.record(runner, attempt, waits_long=self._waits_long)
+                except RUN_ERRORS as error:
+                    self.problems[name] = error
+                else:
+                    self.problems.pop(name, None)
+                    break
+        return bool(share) and not self._waits_long and await self._has_late_work(runner, set(share))
 
-    if runner.standing_copies:
-        # Check that the action works on the second copy. If it did nothing there, for example because its login is
-        # rejected, every race would pass.
-        (other,) = await runner.record((action,), first_entrance=1, silence=silence)
-        if other.failure or effects.keys() - effects_of(other.workload.steps).keys():
-            problem = other.failure or f"{action} does not cause the same writes there"
-            raise SecondCopyError(runner.standing_copies[0], f"does not work like the first: {problem}")
-        oracle.add(runner, other)
-    await caches.learn(runner, oracle, second)
-    return Repetition(runner, first, second)
-
-
-async def _record_without_heartbeats(
-    runner: Runner, action: str, oracle: Oracle, record: Callable[[float], Awaitable[Recording]], first_silence: float
-) -> tuple[Recording, Recording, float]:
-    """Return two recordings, and the silence that has ended the second. Add their sleeps to the case's profile."""
-    case, clock = runner.case, runner.deployment.clock
-    while True:
-        started_at = clock.now
-        first, first_trace = await record(first_silence), runner.latest_run.trace
-        case.profile = case.profile.with_effects(action, effects_of(first.workload.steps))
-        longest_sleep = runner.with_sleeps(action, first_trace, is_first_use=True).longest_sleep
-        # A longer silence than the first might never come, because a heartbeat could interrupt it every time.
-        silence = 0.0 if case.profile.is_synchronous else min(longest_sleep, first_silence or longest_sleep)
-        second, second_trace = await record(silence), runner.latest_run.trace
-        traces = [first_trace, second_trace]
-        if oracle.noise.apply(first.observation.data).total() != oracle.noise.apply(second.observation.data).total():
-            # A process's first job is often slower or different.
-            first, first_trace = await record(first_silence), runner.latest_run.trace
-            traces.append(first_trace)
-        found = await heartbeats.find(runner, first_trace, second_trace, clock.now - started_at)
-        if not found:
-            break
-        # A heartbeat may register its process in the restored seed. Whether a run has that entry depends on chance.
-        control = (await runner.observe(())).data
-        writes = [Writes(control, recording.observation.data) for recording in (first, second)]
-        oracle.noise.learn_restart(runner.seed, control, writes)
-        case.profile = replace(case.profile, heartbeats=case.profile.heartbeats | found).with_effects(action, Counter())
-    # Learn the sleeps only now, so that no runner takes the interval of a heartbeat for a sleep.
-    effects = effects_of(first.workload.steps) & effects_of(second.workload.steps)
-    case.profile = case.profile.with_effects(action, effects)
-    for trace in traces:
-        case.profile = runner.with_sleeps(action, trace, is_first_use=trace is traces[0])
-    return first, second, silence
+    async def _has_late_work(self, runner: Runner, names: Collection[str]) -> bool:
+        """Run each action again and wait. Return whether the number of steps differs from that of its recordings."""
+        traffic = runner.deployment.traffic
+        expected = traffic.step_count
+        for action in [action for name, action in self.actions.items() if name in names]:
+            await action.oracle.load(runner)
+            await runner.record((action.action,))
+            expected += len(action.workload.steps)
+        await runner.deployment.wait_at_most(runner.deployment.timer_wait, lambda: traffic.step_count > expected)
+        return traffic.step_count != expected
 
 
-def _require_success(runner: Runner, recording: Recording) -> None:
-    if recording.failure:
-        problem = f"each action must succeed alone and without a fault, but {recording.failure}"
-        raise ApplicationError(runner.deployment.with_outputs(problem))
+async def _learn_idle_apps(runners: Sequence[Runner], actions: Sequence[Alone]) -> tuple[Profile, Workload]:
+    """Learn what restarts and slow timers do. Give the cases their final profile. Also return a start's steps."""
+    actions = sorted(actions, key=lambda action: action.oracle.case.is_synchronous)
+    runner, lead, writes = runners[0], actions[0].oracle, [action.second for action in actions]
+    oracles = list(dict.fromkeys(action.oracle for action in actions))
+    # The masks of one case must not reach the others.
+    noise = lead.noise if oracles == [lead] else lead.noise.blank()
+    await together(map(lead.load, runners))
 
-
-async def record_restarts(runner: Runner, restarts: list[Writes]) -> Workload:
-    """Restart the idle apps with SIGKILL and then with SIGTERM, and return the workload of the first restart.
-
-    The data before and after each restart is appended to ``restarts``. These changes happen at every restart, so they
-    must not be reported as the damage of a fault.
-    """
+    # Whatever a restart of the idle apps changes is not the damage of a fault.
     (killed,) = await runner.record((Later(),))
     terminated = await runner.record_graceful_restart()
-    restarts += [Writes(runner.seed, killed.observation.data), Writes(killed.observation.data, terminated.data)]
-    return killed.workload
+    noise.learn_restart(runner.seed, killed.observation.data, writes)
+    noise.learn_restart(killed.observation.data, terminated.data, writes)
+    lead.case.profile = lead.case.profile._replace(spared_tables=frozenset(noise.process_resources))
+    lead.case.profile = profile = lead.case.profile._replace(restarts=await restarts.learn(runner))
+    await timers.learn_housekeeping(runners, noise, writes)
+
+    # Each recorded request would need its own restarts, which take long. They are left out if no idle app ever looks
+    # at its data.
+    settled = [action for action in actions if action.oracle.case.is_recorded and action.habit.is_synchronous]
+    settled = [action for action in settled if not action.workload.footprint.conflicts_with(killed.workload.footprint)]
+    watched = await timers.idle_footprint(runner) if settled else None
+    unwatched = {
+        action.oracle
+        for action in settled
+        if watched is not None and not action.workload.footprint.conflicts_with(watched)
+    }
+    for oracle in oracles:
+        oracle.case.profile = profile._replace(recovering_apps=frozenset()) if oracle in unwatched else profile
+        if oracle.noise is not noise:
+            oracle.noise.adopt(noise)
+    return profile, killed.workload
 
 
-def common_steps(first: Workload, second: Workload) -> Workload:
-    """Return the steps that both recordings have. The others come from timers or from one-time initialization."""
-    repeated = {(step.point, step.occurrence, step.is_effect): step for step in second.steps}
-    steps = []
-    for step in first.steps:
-        # Kafka consumers commit offsets on a timer, and only the first recording waits long enough to see that.
-        is_first_offset_commit = step.point.commits_offsets and step.occurrence == 1
-        again = repeated.get((step.point, step.occurrence, step.is_effect), step if is_first_offset_commit else None)
-        if again:
-            steps.append(again._replace(in_request=step.in_request and again.in_request))
-    irregular = effects_of([*first.steps, *second.steps]).keys() - effects_of(steps).keys()
-    return second._replace(steps=steps, irregular=frozenset(irregular))
-
-
-def traits(runner: Runner) -> dict[str, AppTraits]:
+def _traits(runner: Runner) -> dict[str, AppTraits]:
     traits = {ANY_APP: AppTraits(has_second_copy=False)}
     for name, copy in runner.deployment.first_copies.items():
         app = copy.process.app
@@ -199,19 +153,6 @@ def traits(runner: Runner) -> dict[str, AppTraits]:
             handles_sigterm=copy.process.handles_sigterm(),
         )
     return traits
-
-
-def require_stable_data(repetition: Repetition, oracle: Oracle) -> None:
-    runner, *recordings = repetition
-    lasting = [[entry for entry in recording.observation.data if entry.ttl is None] for recording in recordings]
-    uneven = oracle.noise.uneven(*lasting)
-    if uneven:
-        (action,) = repetition.first.workload.schedule
-        lines = [f"the data differs between two fault-free runs of {action}; expected the same number of entries:"]
-        lines += [f"  {resource}: {first}, and then {second}" for resource, (first, second) in uneven.items()]
-        lines.append("If the application was still working, raise `quiet`. If this data is only bookkeeping, set:")
-        lines.append(f"  ignore = {json.dumps([*runner.scenario.ignore, *uneven], ensure_ascii=False)}")
-        raise ApplicationError("\n".join(lines))
 
 
 def require_traffic(runners: Sequence[Runner]) -> None:

@@ -12,16 +12,18 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.workload import Later, Point, Schedule, Workload, effects_of
 from quorate.explore.common import waits
 from quorate.explore.common.data import Change, ChangeKind, DataEntry
+from quorate.explore.common.footprints import Footprint, union
 from quorate.explore.common.tasks import together
 from quorate.explore.judge.comparison import changes_between
-from quorate.explore.judge.noise import Noise, stored_times, without_ids_and_times
-from quorate.explore.learn.survey import Survey, common_steps
+from quorate.explore.judge.noise import Noise, Writes, stored_times, without_ids_and_times
+from quorate.explore.learn.alone import common_steps
 from quorate.explore.plan.order import Subject
 from quorate.explore.run.experiment import Experiment
 from quorate.explore.run.oracle import Oracle
@@ -35,30 +37,74 @@ _STORED_TIMES_MAX: Final = 3
 class TimerProbe:
     """Advances the clock after an action, to see which work becomes due.
 
-    Probe the empty schedule first. The other probes wait for it, to exclude the work that the seed alone causes.
+    Args:
+        oracle: The oracle of the case.
+        writes: The changes that its actions make.
+        start: The requests that the apps send whenever they start.
+        plan: Returns the experiments of the case, given the work that was found.
     """
 
-    def __init__(self, oracle: Oracle, survey: Survey) -> None:
+    def __init__(
+        self,
+        oracle: Oracle,
+        writes: Sequence[Writes],
+        start: Workload,
+        plan: Callable[[Sequence[Workload]], Sequence[Experiment]],
+    ) -> None:
         self._oracle = oracle
-        self._survey = survey
-        self._start_effects = effects_of(survey.start.steps)
+        self._writes = writes
+        self._start = start
+        self._plan = plan
+        self._start_effects = effects_of(start.steps)
         self._seed_effects: Counter[Point] = Counter()
         self._has_probed_seed = asyncio.Event()
 
-    async def probe(self, runner: Runner, actions: Schedule) -> Workload | None:
-        """Return the work that becomes due after the actions, or None if they add nothing to the seed's own work."""
+    def sources(self) -> list[Source]:
+        """Return the probes of the case.
+
+        The work that the seed alone causes is probed first, so that it is not tested again with each action. A recorded
+        request has a seed of its own, so there that would save nothing.
+        """
+        case = self._oracle.case
+        schedules: list[Schedule] = [(action,) for action in case.actions]
+        if case.is_recorded:
+            self._has_probed_seed.set()
+        else:
+            schedules.insert(0, ())
+        name = "Work that a timer starts after {}. Set later = false to do without it. With a later clock"
+        return [
+            Source(
+                name.format(next(iter(schedule), "the setup")),
+                partial(self._prepare, schedule),
+                self._subjects,
+                is_probe=True,
+            )
+            for schedule in schedules
+        ]
+
+    @property
+    def _subjects(self) -> set[Subject]:
+        return {Subject("timers", app) for app in self._oracle.case.profile.recovering_apps}
+
+    async def _prepare(self, actions: Schedule, runner: Runner) -> Batch:
         try:
-            return await self._probe(runner, actions)
+            overdue = await self._probe(runner, actions)
         finally:
             if not actions:
                 self._has_probed_seed.set()
+        name = f"The work at the future times that {', '.join(map(str, actions))} stores"
+        further = (
+            [Source(name, partial(self._prepare_stored_times, actions, overdue), self._subjects)] if actions else []
+        )
+        workloads = [overdue] if overdue else []
+        return Batch(self._oracle, self._plan(workloads), workloads, further)
 
-    async def probe_without_seed(self, runner: Runner, actions: Schedule) -> Workload | None:
-        """Like ``probe``, but also include the work that becomes due because of the seed."""
-        self._has_probed_seed.set()
-        return await self._probe(runner, actions)
+    async def _prepare_stored_times(self, actions: Schedule, overdue: Workload | None, runner: Runner) -> Batch:
+        workloads = await self._probe_stored_times(runner, actions, overdue)
+        return Batch(self._oracle, self._plan(workloads), workloads)
 
     async def _probe(self, runner: Runner, actions: Schedule) -> Workload | None:
+        """Return the work that becomes due after the actions, or None if they add nothing to the seed's own work."""
         await self._oracle.load(runner)
         later = Later(runner.scenario.later, wait=runner.polling_wait)
         fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
@@ -86,24 +132,11 @@ class TimerProbe:
         workload = common_steps(prompt.workload, again.workload)
         if not actions:
             self._seed_effects = effects_of(workload.steps)
-        at_each_start = {(step.point, step.occurrence, step.is_effect) for step in self._survey.start.steps}
+        at_each_start = {(step.point, step.occurrence, step.is_effect) for step in self._start.steps}
         # Drop the effects that every startup has, but keep the reads. One of them may find the due work, and the plan
         # needs it to detect conflicts.
         own = [step for step in workload.steps if (step.point, step.occurrence, True) not in at_each_start]
         return workload._replace(steps=own)
-
-    def stored_time_sources(
-        self, actions: Schedule, overdue: Workload | None, plan: Callable[[Sequence[Workload]], Sequence[Experiment]]
-    ) -> list[Source]:
-        """Return the source of the races at the future times that the actions store, given ``probe``'s result."""
-
-        async def prepare(runner: Runner) -> Batch:
-            workloads = await self._probe_stored_times(runner, actions, overdue)
-            return Batch(self._oracle, plan(workloads), workloads)
-
-        subjects = {Subject("timers", app) for app in self._oracle.case.profile.recovering_apps}
-        name = f"The work at the future times that {', '.join(map(str, actions))} stores"
-        return [Source(name, prepare, subjects)] if actions else []
 
     async def _probe_stored_times(self, runner: Runner, actions: Schedule, overdue: Workload | None) -> list[Workload]:
         """Return the work at the future times that the actions store, unless ``overdue`` has the same effects."""
@@ -148,7 +181,7 @@ class TimerProbe:
         Renewing a lease does not count as work. With ``is_slow``, deleting old data does not count either.
         """
         noise = self._oracle.noise
-        by_actions = _written_by_actions(noise, self._survey)
+        by_actions = _written_by_actions(noise, self._writes)
         changes = changes_between(noise, before, recording.observation.data)
         in_use = by_actions | {change.entry.resource for change in changes if not _changes_only_ids_and_times(change)}
         noise.housekeeping |= {change.entry.resource for change in changes} - in_use
@@ -157,7 +190,7 @@ class TimerProbe:
         return has_work and not effects_of(recording.workload.steps) <= self._seed_effects
 
 
-async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Survey) -> None:
+async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, writes: Sequence[Writes]) -> None:
     """Learn which data slow timers change by themselves, and exclude it from comparisons.
 
     Such a timer could fire during any experiment and cause a false alarm. Three runs with a fast clock find this data:
@@ -185,7 +218,7 @@ async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Su
                 else:
                     observation = (await runner.record(schedule))[-1].observation
                 entries = [change.entry for change in changes_between(noise, runner.seed, observation.data)]
-                if schedule is from_memory and _has_other_result(noise, survey, observation.data):
+                if schedule is from_memory and _has_other_result(noise, writes, observation.data):
                     entries = []  # The fast clock has changed the action's result, so this run cannot be trusted.
                 changed[schedule] = {entry.resource for entry in entries if not entry.kind.is_message}
             if runner.deployment.needs_new_processes:  # They may have a fast clock, which keeps a processor busy.
@@ -194,7 +227,20 @@ async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Su
     await together(map(serve, runners))
     if changed.keys() == {idle, from_data, from_memory}:
         unprompted = changed[idle] | (changed[from_memory] - changed[from_data])
-        noise.housekeeping |= unprompted - _written_by_actions(noise, survey)
+        noise.housekeeping |= unprompted - _written_by_actions(noise, writes)
+
+
+async def idle_footprint(runner: Runner) -> Footprint | None:
+    """Return the data that the idle apps touch at a later time and in the minutes after it, or None if that fails."""
+    if not runner.can_pass_time:
+        return Footprint()
+    fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
+    try:
+        recordings = await runner.record((Later(runner.scenario.later, wait=runner.polling_wait), *fast))
+    except ApplicationError:  # Some programs do not run with a later clock. The probes report that.
+        runner.replace_processes()
+        return None
+    return union(recording.workload.footprint for recording in recordings)
 
 
 def _rounded(delay: float) -> int:
@@ -203,13 +249,13 @@ def _rounded(delay: float) -> int:
     return round(delay / unit) * unit
 
 
-def _has_other_result(noise: Noise, survey: Survey, data: Sequence[DataEntry]) -> bool:
+def _has_other_result(noise: Noise, writes: Sequence[Writes], data: Sequence[DataEntry]) -> bool:
     """Return whether a run of the first action has left more or fewer entries than its recording has."""
-    return not _written_by_actions(noise, survey).isdisjoint(noise.uneven(survey.writes[0].after, data))
+    return not _written_by_actions(noise, writes).isdisjoint(noise.uneven(writes[0].after, data))
 
 
-def _written_by_actions(noise: Noise, survey: Survey) -> set[str]:
-    return {change.entry.resource for write in survey.writes for change in changes_between(noise, *write)}
+def _written_by_actions(noise: Noise, writes: Sequence[Writes]) -> set[str]:
+    return {change.entry.resource for write in writes for change in changes_between(noise, *write)}
 
 
 def _changes_only_ids_and_times(change: Change) -> bool:

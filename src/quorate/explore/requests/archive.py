@@ -86,7 +86,6 @@ def _kind(fields: dict[str, Any], contents: tuple[bytes, ...]) -> RequestKind:
             Contender(_sample(sample, contents), route, rule, WebRequest(*request))
             for sample, route, rule, request in fields["contenders"]
         ],
-        fields["deletes_named_row"],
     )
 
 

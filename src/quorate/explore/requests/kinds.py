@@ -70,8 +70,6 @@ class RequestKind(NamedTuple):
     """The tables and keys in which these requests modify existing entries."""
     has_written: bool
     contenders: Sequence[Contender]
-    deletes_named_row: bool = False
-    """Whether these are DELETE requests whose paths end with the id of a row that they change."""
 
 
 class RecordedTraffic(NamedTuple):
@@ -80,7 +78,7 @@ class RecordedTraffic(NamedTuple):
     request_count: int
     kinds: Sequence[RequestKind]
     bookkeeping: Sequence[str]
-    """The columns and tables that the ambient statements change. They are not compared."""
+    """The columns and tables that the ambient statements change. A difference there is only a doubt."""
     unreached: Mapping[str, int]
     """The last status of each writing route that only ever got an authentication error or a server error."""
     gaps: Sequence[str]
@@ -102,28 +100,24 @@ class _Analysis:
         entries = [entry for entry in recorded.before if _footprint_name(entry) in used]
         self.references = references(recorded.request, entries, self.old, unique)
         # A unique column may hold a fixed word of the path, such as the name of a role, so it does not shape the route.
-        self._ids = references(recorded.request, entries, self.old)
+        # A path can also name the row that the request creates.
+        named = [*references(recorded.request, entries, self.old), *references(recorded.request, list(self.new), ())]
+        self._ids = {reference.slot for reference in named if not reference.may_be_fixed_word}
+        self.words = {reference.slot for reference in named} - self._ids
+        """The words of the path that equal a name in the data. ``_drop_fixed_words`` removes those that never vary."""
 
     @cached_property
     def route(self) -> str:
         if self.recorded.route:
             return self.recorded.route
         request = self.recorded.request
-        # A path can also name the row that the request creates.
-        named = {reference.slot for reference in [*self._ids, *references(request, list(self.new), ())]}
+        named = self._ids | self.words
         segments = [slot for slot in slots(request) if slot.section == "path"]
         ids = {slot: "{id}" for slot in segments if slot in named or slot.is_id_in_path}
         path = substitute(request, ids).target.decode().partition("?")[0]
         # Add the operation's name to the route, because all GraphQL requests have the same path.
         operations = [slot.value for slot in slots(request) if slot.label == "operationName"]
         return " ".join([request.method, path, *operations])
-
-    @property
-    def deletes_named_row(self) -> bool:
-        request = self.recorded.request
-        last_segments = [slot for slot in slots(request) if slot.section == "path"][-1:]
-        named = {column.table for slot, column in self.references if slot in last_segments}
-        return request.method == "DELETE" and any(entry.resource in named for entry in self.old)
 
     @cached_property
     def changes(self) -> dict[Column, bool]:
@@ -153,6 +147,7 @@ def own_steps(steps: Iterable[Step], ambient: Collection[Point]) -> list[Step]:
 def classify(recorded: Sequence[RecordedRequest], unique: Collection[tuple[str, str]] = ()) -> RecordedTraffic:
     """Return the kinds of the requests that have succeeded, and have written something. See ``Catalog.unique``."""
     analyses = [_Analysis(number, request, unique) for number, request in enumerate(recorded, 1)]
+    _drop_fixed_words(analyses)
     # After these two redirects, the client sends the same request again.
     analyses = [analysis for analysis in analyses if analysis.recorded.status not in (307, 308)]
     successes = [analysis for analysis in analyses if analysis.recorded.status < 400]
@@ -195,7 +190,6 @@ def classify(recorded: Sequence[RecordedRequest], unique: Collection[tuple[str, 
                     Contender(_sample(member, (), ages), other.route, other.rule, other.recorded.request)
                     for member, other in contests
                 ],
-                deletes_named_row=members[0].deletes_named_row,
             )
             kinds.append(kind)
     ignored = {table if name in (_ADDED, _REMOVED) else f"{table}.{name}" for table, name in bookkeeping}
@@ -206,6 +200,15 @@ def classify(recorded: Sequence[RecordedRequest], unique: Collection[tuple[str, 
     unreached = {route: found[-1] for route, found in statuses.items() if all(map(_is_unreached, found))}
     limits = _limits(statuses.keys() - unreached.keys(), ambient)
     return RecordedTraffic(len(recorded), kinds, sorted(ignored), unreached, (), limits)
+
+
+def _drop_fixed_words(analyses: Sequence[_Analysis]) -> None:
+    """Keep a word as an id only if the traffic has another name in its place, as in /admin/notes and /alice/notes."""
+    values = defaultdict(set)
+    for slot in (slot for analysis in analyses for slot in analysis.words):
+        values[slot.label].add(slot.value)
+    for analysis in analyses:
+        analysis.words = {slot for slot in analysis.words if len(values[slot.label]) > 1}
 
 
 def _is_unreached(status: int) -> bool:

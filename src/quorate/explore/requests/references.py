@@ -54,6 +54,12 @@ class Reference(NamedTuple):
     slot: Slot
     column: Column
 
+    @property
+    def may_be_fixed_word(self) -> bool:
+        """Whether this may be a part of the route that equals a name by chance, unlike the last in /users/admin."""
+        is_word = self.slot.section == "path" and self.slot.value.isalpha()
+        return is_word and not _resembles(self.slot.label, self.column.table)
+
 
 def slots(request: WebRequest) -> Iterator[Slot]:
     """Yield the segments of the path, and the values in the query and in a body that is JSON or a form."""

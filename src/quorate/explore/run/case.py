@@ -1,23 +1,15 @@
 """The knowledge about an application, and the sets of actions that are searched with it."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.traffic import Signature
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.application.workload import Point
-from quorate.explore.common import waits
-from quorate.explore.common.footprints import Footprint, union
-
-
-class LateWorkError(Exception):
-    """An application that was assumed to be synchronous has done background work.
-
-    The runs so far may have ended before that work, so the search must start again.
-    """
+from quorate.explore.common.footprints import Footprint
 
 
 class Restarts(NamedTuple):
@@ -31,63 +23,33 @@ class Restarts(NamedTuple):
     """False if the apps wrote nothing in the minutes after an action, with or without a restart."""
 
 
-@dataclass(frozen=True)
-class Profile:
-    """The knowledge about the application. Learning more gives a new profile."""
+class Profile(NamedTuple):
+    """What the apps do by themselves. It is complete before the first experiment is planned."""
 
-    is_synchronous: bool
-    """Whether the application is assumed to work only during requests, so that a run ends with its last response."""
-    quiet: float
-    """The seconds of silence after which the application's work counts as finished."""
-    longest_sleep: float
-    """A more cautious version of ``quiet``, in seconds.
-
-    It also covers sleeps that occur only in an action's first run, and the full polling interval of an app that is
-    usually woken by a notification.
-    """
     background_apps: frozenset[str] = frozenset()
     """The apps that look for work by themselves. Their second copies never run in a fault-free run."""
     recovering_apps: frozenset[str] = frozenset()
     """The apps whose restart might repair data: the background apps, and those that touch data when they start."""
-    effects: Mapping[str, Counter[Point]] = field(default_factory=dict)
-    """The effects that each action always has when it runs alone."""
+    polled: Footprint = Footprint()
+    """The data that the idle apps touch."""
     spared_tables: frozenset[str] = frozenset()
     """The tables in which running processes register themselves. They are not restored while the processes run."""
-    polled: Footprint = field(default_factory=Footprint)
-    """The data that the idle apps touch."""
-    synchronous_actions: frozenset[str] = frozenset()
-    """The recorded requests that have never caused any work after their responses."""
-    cached_readers: tuple[str, ...] = ()
-    """The actions that only read, and that fill a cache. They are repeated after each run: see ``learn.caches``."""
-    deletions: frozenset[str] = frozenset()
-    """The recorded DELETE requests whose paths end with the id of the row that they delete."""
-    ambient: frozenset[Point] = frozenset()
-    """The statements that most recorded requests send: see ``requests.kinds``."""
-    restarts: Restarts = field(default_factory=Restarts)
+    restarts: Restarts = Restarts()
+
+
+class Habit(NamedTuple):
+    """What an action does when it runs alone."""
+
+    effects: Counter[Point]
+    """The effects that it always has."""
     heartbeats: frozenset[Signature] = frozenset()
-    """The periodic requests that the first watch of the idle apps has missed: see ``learn.heartbeats``."""
-
-    def with_effects(self, action: str, effects: Counter[Point]) -> "Profile":
-        return replace(self, effects={**self.effects, action: effects})
-
-    def with_sleep(self, *, usual: float, longest: float) -> "Profile":
-        """Return a profile whose silences also cover a sleep, which usually lasts ``usual`` seconds."""
-        return replace(
-            self,
-            quiet=max(self.quiet, waits.QUIET_MIN + waits.SLEEP_MARGIN * usual),
-            longest_sleep=max(self.longest_sleep, waits.QUIET_MIN + waits.SLEEP_MARGIN * longest),
-        )
-
-    def with_idle_work(self, others: Iterable["Profile"]) -> "Profile":
-        """Return a profile that also has the work that other deployments have seen in the idle application."""
-        profiles = [self, *others]
-        return replace(
-            self,
-            is_synchronous=all(profile.is_synchronous for profile in profiles),
-            background_apps=frozenset(app for profile in profiles for app in profile.background_apps),
-            recovering_apps=frozenset(app for profile in profiles for app in profile.recovering_apps),
-            polled=union(profile.polled for profile in profiles),
-        )
+    """The periodic requests that its recordings have caught by chance: see ``learn.heartbeats``."""
+    is_synchronous: bool = False
+    """Whether it has never caused any work after its response."""
+    reads_cache: bool = False
+    """Whether it only reads, and fills a cache. It is then repeated after each run: see ``learn.caches``."""
+    deletes_named_row: bool = False
+    """Whether it is a DELETE request whose path ends with the id of the row that it deletes."""
 
 
 @dataclass(eq=False)
@@ -97,11 +59,29 @@ class Case:
     actions: Mapping[str, str | WebRequest]
     """The command or the recorded request for each name."""
     profile: Profile
-    """The latest profile. The fault-free runs of the case replace it as they show more."""
     snapshot: Snapshot | None = None
     """The seed. If it is None, each runner uses the data that its own ``setup`` command has left."""
     id: str = ""
+    ambient: frozenset[Point] = frozenset()
+    """The statements that most recorded requests send: see ``requests.kinds``."""
+    habits: dict[str, Habit] = field(default_factory=dict)
+    usual_sleep: float = 0.0
+    """The longest silence that has usually interrupted the work of an action. Each fault-free run may raise it."""
+    longest_sleep: float = 0.0
+    """Also covers sleeps in only an action's first run, and the polling interval of an app that is usually woken."""
 
     @property
     def is_recorded(self) -> bool:
         return self.snapshot is not None
+
+    @property
+    def is_synchronous(self) -> bool:
+        return bool(self.habits) and all(habit.is_synchronous for habit in self.habits.values())
+
+    @property
+    def cached_readers(self) -> list[str]:
+        return sorted(action for action, habit in self.habits.items() if habit.reads_cache)
+
+    def effects(self, action: str) -> Counter[Point]:
+        """Return the effects that an action always has. There are none until it has been recorded."""
+        return self.habits[action].effects if action in self.habits else Counter()

@@ -59,7 +59,7 @@ def untried(experiment: Experiment, case: Case, command: str) -> ExperimentOutco
     """
     step, task = experiment.step, experiment.schedule[-1]
     names = [name for name in (*experiment.schedule, experiment.competitor) if isinstance(name, str) and name]
-    is_first_effect = step.point in list(case.profile.effects.get(str(task), ()))[:1] and step.in_request
+    is_first_effect = step.point in list(case.effects(str(task)))[:1] and step.in_request
     return ExperimentOutcome(
         experiment.kind.label,
         str(step.point),
@@ -191,13 +191,13 @@ class Examination:
 
     async def _run(self, *, is_replay: bool = False) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""
-        runner, profile = self._runner, self._runner.profile
+        runner = self._runner
         run = await runner.run(
             self.experiment, self.oracle.checker(runner, self.experiment).has_failed, is_replay=is_replay
         )
         snapshot = await self._snapshot(run._replace(events=list(run.events)))
-        if not profile.is_synchronous and self._may_recover(self._compare(snapshot)):
-            await runner.latest_run.linger(profile.longest_sleep + waits.START_QUIET)
+        if not runner.latest_run.is_synchronous and self._may_recover(self._compare(snapshot)):
+            await runner.latest_run.linger(runner.latest_run.longest_sleep + waits.START_QUIET)
             snapshot = await self._snapshot(run._replace(events=list(run.events)))
         return snapshot
 
@@ -213,7 +213,7 @@ class Examination:
 
     async def _repeat_fault_free_runs(self, is_explained: Callable[[ExperimentOutcome], object]) -> None:
         runner, oracle, experiment = self._runner, self.oracle, self.experiment
-        if self._is_wrong() and experiment.competitor and not runner.profile.is_synchronous:
+        if self._is_wrong() and experiment.competitor and not runner.latest_run.is_synchronous:
             await oracle.record_backlogs(runner, experiment)
         if not self._is_wrong() or (is_explained(self.verdict()) and oracle.knows_noise(experiment)):
             return
@@ -268,7 +268,7 @@ class Examination:
             if self._may_recover(outcome):
                 # A short wait is enough after a race in a synchronous application. Such an application retries only
                 # after an error, and a race injects no error.
-                is_final = self.experiment.kind.is_race and runner.profile.is_synchronous
+                is_final = self.experiment.kind.is_race and runner.latest_run.is_synchronous
                 await runner.latest_run.linger(waits.START_QUIET if is_final else runner.deployment.timer_wait)
                 late = await self._snapshot(snapshot.run)
                 if self._compare(late).verdict is not Verdict.WRONG:
@@ -335,7 +335,7 @@ class Examination:
             if not due or self._until(max(due)) < -waits.SLOW_TIMER:
                 return
             await deployment.wait_at_most(waits.TIMER_WAIT)
-            await deployment.wait_until_idle(self._runner.profile.quiet)
+            await deployment.wait_until_idle(self._runner.latest_run.quiet)
             # Drop the earlier states, so that a finding does not show work as missing that has been done since.
             previous = self._snapshots[-1]
             self._snapshots = [await self._snapshot(previous.run, previous.recovery)]

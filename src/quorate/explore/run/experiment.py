@@ -61,7 +61,7 @@ class ExperimentKind(ABC):
 
     async def wait_for_consequences(self, experiment: "Experiment", run: Run, *, has_failed: bool) -> None:
         """Wait for the application's reaction after the actions have ended. ``has_failed`` says whether one failed."""
-        await run.deployment.wait_until_idle(run.profile.longest_sleep)
+        await run.deployment.wait_until_idle(run.longest_sleep)
 
 
 class Experiment(NamedTuple):

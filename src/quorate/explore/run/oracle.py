@@ -44,7 +44,7 @@ class Oracle:
             self.noise.learn((runner, (), ()), runner.seed)
 
     def add(self, runner: Runner, recording: Recording) -> None:
-        schedule, (actions, data, _) = recording.workload.schedule, recording.observation
+        schedule, (actions, data, *_) = recording.workload.schedule, recording.observation
         self._recordings[runner, schedule].append(recording)
         if len(self._recordings[runner, schedule]) > 1:
             self._repeated.add(schedule)
@@ -66,7 +66,7 @@ class Oracle:
         return any(
             rows(data) != rows(self._seeds.get(runner, runner.seed))
             for (runner, _), recordings in self._recordings.items()
-            for _, data, _ in (recording.observation for recording in recordings)
+            for _, data, *_ in (recording.observation for recording in recordings)
         )
 
     def knows_noise(self, experiment: Experiment) -> bool:
@@ -121,7 +121,7 @@ class Oracle:
             also_allowed=[
                 run.observation for late in experiment.overdue_schedules for run in self._recordings[runner, late]
             ],
-            deletions=self.case.profile.deletions,
+            deletions=[action for action, habit in self.case.habits.items() if habit.deletes_named_row],
             unix_time=runner.deployment.application.real_time(),
         )
 
@@ -149,13 +149,13 @@ class Oracle:
         return frozenset(queues if has_other_work else ())
 
     def _later_reads(self, runner: Runner, schedule: Schedule) -> Sequence[ActionResult]:
-        readers = self.case.profile.cached_readers
+        readers = self.case.cached_readers
         recordings = self._recordings[runner, (*schedule, *readers)] if readers else []
         return recordings[-1].observation.actions[-len(readers) :] if recordings else ()
 
     def schedules(self, experiment: Experiment) -> list[Schedule]:
         """Return the schedules to record for an experiment. Their prefixes are its serial runs."""
-        return [(*schedule, *self.case.profile.cached_readers) for schedule in experiment.serial_schedules]
+        return [(*schedule, *self.case.cached_readers) for schedule in experiment.serial_schedules]
 
     def fault_free(self, runner: Runner, experiment: Experiment) -> FaultFree:
         """Return the steps of the fault-free runs, with which a wrong outcome is explained."""
@@ -240,7 +240,7 @@ def _statuses(recording: Recording) -> list[int]:
 
 def _malfunction(runner: Runner, first: Recording) -> str | None:
     schedule = first.workload.schedule
-    usual = runner.profile.effects.get(schedule[0], ()) if schedule and isinstance(schedule[0], str) else ()
+    usual = runner.case.effects(schedule[0]) if schedule and isinstance(schedule[0], str) else ()
     missing = set(usual) - set(effects_of(first.workload.steps))
     if first.failure is None and missing:
         return f"the application did not repeat a write that it had sent before ({min(missing)})"

@@ -20,7 +20,7 @@ from quorate.explore.common.data import ActionResult
 from quorate.explore.common.footprints import union
 from quorate.explore.common.language import tr
 from quorate.explore.judge.noise import stored_times
-from quorate.explore.run.case import Case, Profile
+from quorate.explore.run.case import Case
 from quorate.faults.protocols.http import SAFE_METHODS
 
 _SILENCES_MAX: Final = 3
@@ -40,7 +40,7 @@ class Caller:
         self._deployment = deployment
         self._entrance = entrance
         self._is_recorded = isinstance(case.actions[name], WebRequest)
-        self._usual_effects = set(case.profile.effects.get(name, ()))
+        self._usual_effects = set(case.effects(name))
         self._result: ActionResult | None = None
         self._label = deployment.traffic.action_started(name, entrance)
         ports = case.snapshot.ports if case.snapshot else {}
@@ -67,8 +67,11 @@ class Caller:
             response = decisive_response(self.name, self._client.exchanges)
             effects = self._deployment.traffic.effects_of(self._label)
             has_written = bool(effects) and effects >= self._usual_effects
-            is_safe = all(exchange.method in SAFE_METHODS for exchange in self._client.exchanges)
-            self._result = ActionResult(self.name, status == 0, response, has_written, is_safe=is_safe)
+            writes = [exchange for exchange in self._client.exchanges if exchange.method not in SAFE_METHODS]
+            deletion = writes[0].target if [write.method for write in writes] == ["DELETE"] else b""
+            self._result = ActionResult(
+                self.name, status == 0, response, has_written, is_safe=not writes, deletion=deletion
+            )
             self.ended_at = self._deployment.clock.elapsed
             self._deployment.traffic.action_ended(self._result, self._entrance, timed_out=status is None)
         return self._result is not None
@@ -91,19 +94,18 @@ class Run:
         self.deployment = deployment
         self.traffic = deployment.traffic
         self.trace = deployment.traffic.begin_run()
-        self.trace.heartbeats = case.profile.heartbeats
+        self.trace.heartbeats = frozenset().union(*(habit.heartbeats for habit in case.habits.values()))
         self.callers: list[Caller] = []
         """The actions that ``call`` has started."""
         self.began_at = deployment.clock.elapsed
         self.may_imitate = False
         """Whether a crash may be imitated by restoring data, and the start of a second copy by thawing it."""
         self.has_imitated_crash = self.has_killed = False
+        self.profile = case.profile
+        self.restarts = case.profile.restarts
         self._case = case
+        self._has_passed_time = False
         self._open_callers = ExitStack()
-
-    @property
-    def profile(self) -> Profile:
-        return self._case.profile
 
     # ---- Actions
 
@@ -126,9 +128,9 @@ class Run:
         self.traffic.begin_task()
         with closing(Caller(self.deployment, self._case, action, entrance)) as caller:
             await self.deployment.wait_until(caller.has_ended)
-        if action in self.profile.synchronous_actions:
+        if action in self._case.habits and self._case.habits[action].is_synchronous:
             await self.deployment.wait_until_idle(waits.SETTLE)
-            if all(step.in_request for step in self.trace.steps):
+            if not self._may_go_on():
                 return caller
         await self.deployment.wait_until_idle(silence or self.settle_time)
         return caller
@@ -136,10 +138,31 @@ class Run:
     # ---- Waiting
 
     @property
+    def quiet(self) -> float:
+        """The seconds of silence after which background work counts as finished."""
+        return self.deployment.silence_after(self._case.usual_sleep)
+
+    @property
+    def longest_sleep(self) -> float:
+        """A more cautious version of ``quiet``."""
+        return self.deployment.silence_after(self._case.longest_sleep)
+
+    @property
+    def is_synchronous(self) -> bool:
+        """Whether the work of this run ends with its last response."""
+        return self._case.is_synchronous and not self._may_go_on()
+
+    def _may_go_on(self) -> bool:
+        """Return whether this run has left the ways in which synchronous actions were seen to start no further work."""
+        steps = self.trace.steps
+        usual = {point for habit in self._case.habits.values() if habit.is_synchronous for point in habit.effects}
+        may_wake_worker = bool(self.profile.background_apps) and not effects_of(steps).keys() <= usual
+        return self._has_passed_time or may_wake_worker or not all(step.in_request for step in steps)
+
+    @property
     def settle_time(self) -> float:
         """The silence after which the work of this run counts as finished."""
-        has_worked_late = self._case.is_recorded and not all(step.in_request for step in self.trace.steps)
-        return waits.SETTLE if self.profile.is_synchronous and not has_worked_late else self.profile.quiet
+        return waits.SETTLE if self.is_synchronous else self.quiet
 
     async def wait_for_unknown_work(self) -> None:
         """Wait for the background work of a request that runs for the first time, while its client is waiting."""
@@ -167,27 +190,26 @@ class Run:
 
     async def wait_for_usual_effects(self, action: str) -> None:
         """Wait longer if an action has done less than usual, because an app may sleep longer than it did at first."""
-        expected = self.profile.effects.get(action)
-        is_synchronous = self.profile.is_synchronous or action in self.profile.synchronous_actions
-        if not is_synchronous and not self._has_had(expected):
-            await self.deployment.wait_at_most(self.deployment.timer_wait, lambda: self._has_had(expected))
-            await self.deployment.wait_until_idle(self.profile.quiet)
+        habit = self._case.habits.get(action)
+        if habit and not habit.is_synchronous and not self._has_had(habit.effects):
+            await self.deployment.wait_at_most(self.deployment.timer_wait, lambda: self._has_had(habit.effects))
+            await self.deployment.wait_until_idle(self.quiet)
 
-    def _has_had(self, effects: Counter[Point] | None) -> bool:
-        return effects_of(self.trace.steps) >= (effects or Counter())
+    def _has_had(self, effects: Counter[Point]) -> bool:
+        return effects_of(self.trace.steps) >= effects
 
     async def wait_until_blocked(self, caller: Caller) -> None:
         """Wait until an action and its background work have ended, or are blocked by a paused request."""
-        steps, usual_effects = self.trace.steps, self.profile.effects[caller.name]
+        steps, usual_effects = self.trace.steps, self._case.effects(caller.name)
 
         def is_blocked() -> bool:
             if caller.has_ended():
                 has_finished = effects_of(steps[caller.first_step :]) >= usual_effects
                 waited = self.deployment.clock.elapsed - caller.ended_at
-                is_overdue = waited > self.profile.longest_sleep + waits.PAUSE_MAX
+                is_overdue = waited > self.longest_sleep + waits.PAUSE_MAX
                 return is_overdue or self.deployment.is_idle(waits.SETTLE if has_finished else self.settle_time)
             waits_for_lock = any(call.in_request for call in self.traffic.pending.keys() - {self.trace.hit})
-            return self.deployment.is_idle(waits.QUIET_MIN if waits_for_lock else self.profile.quiet)
+            return self.deployment.is_idle(waits.QUIET_MIN if waits_for_lock else self.quiet)
 
         await self.deployment.wait_until(is_blocked)
 
@@ -220,7 +242,7 @@ class Run:
         """Return whether a new process might do something with this run's data that a running one does not."""
         if app not in self.profile.recovering_apps:
             return False
-        startup, written = self.profile.restarts.only_at_startup.get(app), union(self.trace.written)
+        startup, written = self.restarts.only_at_startup.get(app), union(self.trace.written)
         if startup is None:
             return True
         return startup.conflicts_with(written) if written else bool(startup)
@@ -260,7 +282,7 @@ class Run:
         else:
             expected = Counter(later.until)
             await deployment.wait_at_most(later.wait, lambda: bool(expected) and self._has_had(expected))
-            await self.linger(max(self.profile.longest_sleep, waits.START_QUIET))
+            await self.linger(max(self.longest_sleep, waits.START_QUIET))
         self.traffic.unprompted.clear()
         return bool(effects_of(self.trace.steps))
 
@@ -288,6 +310,7 @@ class Run:
 
         At a stored time, the ``second_copies`` of these apps are running too, because they would start too late for it.
         """
+        self._has_passed_time = True
         self.trace.heartbeats = frozenset()  # One of them may be a scheduled job, which is tested as a timer.
         await (self._approach(later, second_copies) if later.is_punctual else self._jump(later))
 
@@ -314,7 +337,7 @@ class Run:
 
     async def _jump(self, later: Later) -> None:
         deployment, apps = self.deployment, self.profile.recovering_apps
-        can_keep_running = self.profile.restarts.allow_clock_to_go_back and not deployment.has_sessions
+        can_keep_running = self.restarts.allow_clock_to_go_back and not deployment.has_sessions
         if not later.moves_clock or not can_keep_running or any(map(self.needs_startup, apps)):
             await self._restart(later)
             return
@@ -337,7 +360,7 @@ class Run:
                 copy.clock_variables = copy.process.clock_variables(shift, later.speed)
         # Advancing the clock ends all sessions. Without live clocks, it also breaks all connections to SQL servers.
         restarts_all = later.seconds and (deployment.has_sessions or not has_live_clocks)
-        if not later.moves_clock and self.profile.restarts.allow_clock_to_go_back:
+        if not later.moves_clock and self.restarts.allow_clock_to_go_back:
             await deployment.freeze(*(deployment.second_copies[app] for app in sorted(apps)))
         await deployment.stop(*(copy for copy in deployment.running if restarts_all or copy.tap.app in apps))
         await self._shift_clocks(later.seconds)

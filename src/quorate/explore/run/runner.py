@@ -16,7 +16,7 @@ from quorate.explore.common import waits
 from quorate.explore.common.data import ActionResult, DataEntry, Observation
 from quorate.explore.common.footprints import union
 from quorate.explore.explain.findings import route_of
-from quorate.explore.run.case import Case, LateWorkError, Profile
+from quorate.explore.run.case import Case, Profile
 from quorate.explore.run.experiment import Experiment
 from quorate.explore.run.run import ImitationError, Run
 from quorate.explore.services.store import StoreBusyError
@@ -80,6 +80,7 @@ class Runner:
         self._own_snapshot = self._snapshot = snapshot
         self._fast_apps = {name for name, copy in deployment.first_copies.items() if copy.process.allows_fast_clock()}
         self._has_run: set[str] = set()
+        self._began_at = self._unix_time
 
     @property
     def profile(self) -> Profile:
@@ -118,7 +119,7 @@ class Runner:
 
     async def load(self, case: Case) -> None:
         """Switch to a case, and restore its seed."""
-        self.case, self._traffic.ambient = case, case.profile.ambient
+        self.case, self._traffic.ambient = case, case.ambient
         self._snapshot = self.servers.relocated(case.snapshot) if case.snapshot else self._own_snapshot
         await self.begin()
         self.seed = await self.servers.read()
@@ -151,8 +152,6 @@ class Runner:
         deployment = self.deployment
         if deployment.has_been_ahead and deployment.application.has_scratch_changed:
             self.replace_processes()
-        if self._traffic.run.hit is None and not deployment.needs_new_processes:
-            self._refuse_late_work()
         self._traffic.begin_run()
         if deployment.needs_new_processes:
             await deployment.stop(*deployment.running, *deployment.second_copies.values())
@@ -161,7 +160,7 @@ class Runner:
             for copy in deployment.first_copies.values():
                 copy.clock_variables = {}
             await deployment.start(*deployment.first_copies.values())
-            await deployment.wait_until_idle(self.profile.quiet)
+            await deployment.wait_until_idle(deployment.silence_after(self.case.usual_sleep))
             deployment.needs_new_processes = self.has_had_fault = False
         else:
             await self._keep_second_copies(second_copies)
@@ -176,7 +175,7 @@ class Runner:
             await deployment.wait_until_idle(waits.QUIET_MIN)
         await self.servers.forget_messages()
         self._traffic.unprompted.clear()
-        self.latest_run = Run(deployment, self.case)
+        self.latest_run, self._began_at = Run(deployment, self.case), self._unix_time
         return self.latest_run
 
     async def _keep_second_copies(self, wanted: Collection[str]) -> None:
@@ -195,25 +194,24 @@ class Runner:
         await self.servers.restore(self._snapshot, spared_tables)
 
     async def observe(self, actions: Sequence[ActionResult]) -> Observation:
-        return Observation(tuple(actions), await self.servers.read())
+        data = await self.servers.read()
+        return Observation(tuple(actions), data, period=(self._began_at, self._unix_time))
+
+    @property
+    def _unix_time(self) -> float:
+        """The time on the apps' clocks, without the jump to a later time."""
+        application = self.deployment.application
+        return (
+            application.clocks.unix_time() - self.servers.clock_shift if application.clocks else application.real_time()
+        )
 
     async def read_caches(self) -> list[ActionResult]:
         """Continue the latest run with the actions that read through a cache."""
-        return [(await self.latest_run.act(reader)).result for reader in self.profile.cached_readers]
+        return [(await self.latest_run.act(reader)).result for reader in self.case.cached_readers]
 
     async def check(self) -> str | None:
         """Run the scenario's ``check``. If it fails, return a description of that."""
         return await self.deployment.execute("check", self.scenario.check)
-
-    async def watch_for_late_work(self) -> None:
-        """Check that a synchronous application stays silent after its runs. Raises LateWorkError."""
-        if self.profile.is_synchronous and not self.case.is_recorded:
-            await self.deployment.wait_at_most(self.deployment.timer_wait, lambda: bool(self._traffic.unprompted))
-            self._refuse_late_work()
-
-    def _refuse_late_work(self) -> None:
-        if self.profile.is_synchronous and not self.case.is_recorded and self._traffic.unprompted:
-            raise LateWorkError
 
     # ---- Fault-free runs
 
@@ -241,9 +239,8 @@ class Runner:
                 caller = await run.act(task, (first_entrance + len(actions)) % 2, silence)
                 if length == 1 or effects_of(run.trace.steps):
                     await run.wait_for_usual_effects(task)
-                self._refuse_late_work()
                 if learns_sleeps:
-                    self.case.profile = self.with_sleeps(task, run.trace, is_first_use=task not in self._has_run)
+                    self.learn_sleeps(task, run.trace, is_first_use=task not in self._has_run)
                 self._has_run.add(task)
                 actions.append(caller.result._replace(has_written=bool(effects_of(run.trace.steps))))
                 failure = caller.failure
@@ -275,7 +272,7 @@ class Runner:
                     self._traffic.release()
                 await self.deployment.wait_until(caller.has_ended)
         self._traffic.release()
-        await run.linger(max(self.profile.longest_sleep, waits.START_QUIET))
+        await run.linger(max(run.longest_sleep, waits.START_QUIET))
         observation = await self.observe([caller.result for caller in run.callers])
         return Recording(Workload(tuple(actions), run.trace.steps), observation, None)
 
@@ -283,22 +280,27 @@ class Runner:
         """Continue the latest run: send SIGTERM to the apps that can recover, and start them again."""
         copies = [copy for copy in self.deployment.running if copy.tap.app in self.profile.recovering_apps]
         await self.latest_run.terminate([copy for copy in copies if copy.process.handles_sigterm()])
-        await self.deployment.wait_until_idle(self.profile.quiet)
+        await self.deployment.wait_until_idle(self.latest_run.quiet)
         self._traffic.unprompted.clear()
         return await self.observe(())
 
-    def with_sleeps(self, action: str, trace: Trace, *, is_first_use: bool) -> Profile:
-        """Return the case's profile, with silences that also cover the sleeps in a run of an action."""
-        profile = self.profile
-        usual_effects = profile.effects.get(action)
+    def sleeps(self, action: str, trace: Trace) -> tuple[float, float]:
+        """Return the usual and the longest duration of the sleeps in a run of an action."""
+        usual_effects, usual, longest = self.case.effects(action), 0.0, 0.0
         # Ignore silences that ended with an unusual effect, such as a rare heartbeat. They are not part of the action.
         sleeps = [sleep for sleep, effect in trace.sleeps if not usual_effects or effect in usual_effects]
-        for app, seconds, ends_with_poll in () if self.scenario.quiet else sleeps:
+        for app, seconds, ends_with_poll in sleeps:
             # The action arrived partway through a polling interval, so the next run may wait for the whole interval.
-            longest = max(seconds, self.deployment.poll_interval(app)) if ends_with_poll else seconds
-            usual = seconds if seconds < longest * waits.WOKEN_WITHIN else longest
-            profile = profile.with_sleep(usual=0.0 if is_first_use else usual, longest=longest)
-        return profile
+            whole = max(seconds, self.deployment.poll_interval(app)) if ends_with_poll else seconds
+            usual = max(usual, seconds if seconds < whole * waits.WOKEN_WITHIN else whole)
+            longest = max(longest, whole)
+        return usual, longest
+
+    def learn_sleeps(self, action: str, trace: Trace, *, is_first_use: bool) -> None:
+        """Let the silences of the case also cover the sleeps in a run of an action."""
+        usual, longest = self.sleeps(action, trace)
+        self.case.usual_sleep = max(self.case.usual_sleep, 0.0 if is_first_use else usual)
+        self.case.longest_sleep = max(self.case.longest_sleep, longest)
 
     # ---- Experiments
 
@@ -368,7 +370,7 @@ class Runner:
     async def _wait_for_injection(self, run: Run, task: Task) -> bool:
         """Wait until the fault is injected, or the task has finished without it. Return whether it was injected."""
         deployment, trace = self.deployment, run.trace
-        silence = self.profile.quiet if self.profile.is_synchronous else self.profile.quiet + waits.TIMER_WAIT
+        silence = run.quiet if run.is_synchronous else run.quiet + waits.TIMER_WAIT
         await deployment.wait_at_most(task.wait if isinstance(task, Later) else 0.0, lambda: trace.hit is not None)
         await deployment.wait_until(lambda: run.have_callers_ended() or trace.hit is not None)
         await deployment.wait_at_most(

@@ -1,0 +1,69 @@
+"""Starts the runners of a search, each with its own servers and apps, and stops them at the end."""
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+
+from quorate.explore.application.deployment import Deployment
+from quorate.explore.application.idle import now
+from quorate.explore.application.interface import Application
+from quorate.explore.common import waits
+from quorate.explore.common.tasks import together
+from quorate.explore.learn import idle_work
+from quorate.explore.run.runner import Runner, RunnerSettings
+from quorate.explore.scenario import Scenario
+
+
+class Runners:
+    """The runners of one search. ``open_application`` provides another application, with its own servers."""
+
+    def __init__(
+        self,
+        scenario: Scenario,
+        open_application: Callable[[], AbstractAsyncContextManager[Application]],
+        settings: RunnerSettings,
+    ) -> None:
+        self.start_time = 0.0
+        """The real seconds that the slowest deployment has needed for its schema and its apps."""
+        self._scenario = scenario
+        self._open_application = open_application
+        self._settings = settings
+        self._skips_silence = False
+        self._stacks: list[AsyncExitStack] = []
+
+    @property
+    def start_quickly(self) -> bool:
+        """Whether a further runner can start in the time for which the first ones only watch for polls."""
+        return not self._skips_silence and self.start_time <= waits.TIMER_WAIT
+
+    async def start_first(self, least: int, most: int) -> list[Runner]:
+        """Start the first runners, and give them all one profile."""
+        deployments = await together(self._start_deployment() for _ in range(least))
+        starting = [self._runner_for(deployment) for deployment in deployments]
+        self._skips_silence = deployments[0].can_skip_silence
+        if self.start_quickly:
+            starting += [self.start() for _ in range(most - least)]
+        # The first runner records the traffic, so it should be the one whose JVM then archives the classes in use.
+        runners = sorted(await together(starting), key=lambda runner: not runner.writes_archive)
+        profile = idle_work.merged([runner.profile for runner in runners])
+        for runner in runners:
+            runner.case.profile = profile
+        return runners
+
+    async def start(self) -> Runner:
+        return await self._runner_for(await self._start_deployment())
+
+    async def stop(self) -> None:
+        """Stop all runners that have started so far."""
+        await together(stack.aclose() for stack in self._stacks)
+
+    async def _start_deployment(self) -> Deployment:
+        self._stacks.append(stack := AsyncExitStack())
+        deployment = Deployment(self._scenario, await stack.enter_async_context(self._open_application()))
+        started_at = now()
+        await idle_work.start(deployment, self._settings.reset)
+        self.start_time = max(self.start_time, now() - started_at)
+        return deployment
+
+    async def _runner_for(self, deployment: Deployment) -> Runner:
+        profile = await idle_work.learn(deployment)
+        return Runner(deployment, profile, await deployment.servers.save(), self._settings)
