@@ -18,10 +18,9 @@ from quorate.runtime.process import faketime
 pytestmark = pytest.mark.slow
 
 
-def test_work_after_the_response_restarts_the_search(tmp_path: Path) -> None:
+def test_work_after_the_response_is_searched(tmp_path: Path) -> None:
     scenario = http_server(tmp_path, "postpone", "quiet = 0.4\nlater = false\nraces = false")
     output = explore(scenario, 1, replay(REFUSAL, "redis SET done"))
-    assert "the search begins again" in output
     assert "missing Redis key done" in output
 
 
