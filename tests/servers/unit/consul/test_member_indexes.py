@@ -120,3 +120,23 @@ def test_a_restore_ends_the_blocking_queries_of_an_unchanged_service(servers: Vi
     servers.put("snapshot", saved.body)
     servers.until(lambda: read.response is not None, "the member responds", 5)
     assert read.json == servers.request(2, "GET", WEB).json
+
+
+@pytest.mark.parametrize(("kept", "removed"), [("web", "WEB"), ("Übung", "übung")])
+@pytest.mark.parametrize("removal", [{"ServiceID": "brief"}, {}], ids=["instance", "node"])
+def test_index_does_not_go_down_in_a_restart_after_a_spelling_has_disappeared(
+    servers: VirtualServers, kept: str, removed: str, removal: dict[str, str]
+) -> None:
+    path, other = f"/v1/health/service/{kept}", {"Node": "other", "Address": "10.0.1.2"}
+    servers.put("catalog/register", {**HOST, "Service": {"Service": kept}})
+    servers.put("catalog/register", {**other, "Service": {"Service": removed, "ID": "brief"}})
+    both = servers.request(1, "GET", path)
+    assert len(both.json) == 2
+    servers.put("catalog/deregister", {**other, **removal})
+    index = servers.request(1, "GET", path).index
+    assert index > both.index
+    servers.put("catalog/register", {**HOST, "Service": {"Service": "db"}})
+    servers.put("catalog/deregister", {**HOST, "ServiceID": "db"})
+    take_snapshots(servers)
+    servers.restart(max(servers.followers))
+    assert {servers.request(sid, "GET", path).index for sid in servers.registries} == {index}

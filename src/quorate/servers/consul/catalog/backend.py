@@ -18,7 +18,7 @@ from quorate.servers.registry.registry import UNAVAILABLE, Done, EditRejectedErr
 from quorate.servers.registry.state.hosts import derived_node
 from quorate.servers.registry.state.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node, Record
 from quorate.servers.registry.state.replica import Plan
-from quorate.servers.registry.state.rows import SERVICES
+from quorate.servers.registry.state.rows import service_table
 
 CONSUL_SERVICE = "consul"
 """The name of the service whose instances are the members themselves.
@@ -113,9 +113,9 @@ class CatalogBackend:
         exists = key.service in self.catalog.services()
         _index(self._names, key.service.lower(), key.service, exists)
         if not exists:
-            # The other spellings now carry the service's index, which must reflect this removal.
+            # The other spellings now carry the service's index, which the store has advanced for this removal.
             for spelling in self.spellings(key.service):
-                self.catalog.reached(self.catalog.table_index(SERVICES), spelling)
+                self.catalog.reached(self.catalog.table_index(service_table(spelling)), spelling)
         self._relabel(before, after)
 
     def _relabel(self, before: Record | None, after: Record | None) -> None:

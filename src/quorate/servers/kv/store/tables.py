@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from typing import NamedTuple
+from urllib.parse import unquote
 
 from quorate.servers.kv.protocol.rows import DELETE, EXPECT, EXPECT_RENEWALS, PUT, RENEW, TOUCH, Row, RowOperation
 
@@ -21,7 +22,8 @@ class Tables:
 
     Attributes:
         modified: The revision of each table's last change. When the last row of ``a/b`` is deleted, its entry is
-            removed, and the revision is recorded under ``a``. The empty name has the revision of the last restore.
+            removed, and the revision is recorded under ``a``. The parts that differ from ``b`` only in case get that
+            revision too, because Consul's lookups merge them. The empty name has the revision of the last restore.
         changes: The changes since the owner last emptied this list.
     """
 
@@ -30,6 +32,8 @@ class Tables:
         self.modified: dict[bytes, int] = {}
         self.changes: list[RowChange] = []
         self._sizes: dict[bytes, int] = {}
+        self._spellings: dict[str, set[bytes]] = {}
+        """The keys of ``_sizes``, by their ``_folded`` form."""
         self._children: dict[bytes, dict[bytes, None]] = {}
 
     def index(self, table: bytes) -> int:
@@ -79,6 +83,8 @@ class Tables:
     def restore(self, name: bytes, row: Row, revision: int = 0) -> None:
         """Add or replace a row, without recording a change. A ``revision`` advances the tables' indexes."""
         table, before = _part_of(name, row), self.rows.get(name)
+        if table not in self._sizes:
+            self._spellings.setdefault(_folded(table), set()).add(table)
         self._sizes[table] = self._sizes.get(table, 0) + 1
         if before is not None:
             self._unlink(name, before, revision)
@@ -106,8 +112,7 @@ class Tables:
         table = _part_of(name, row)
         self._sizes[table] -= 1
         if not self._sizes[table]:
-            del self._sizes[table]
-            self.modified.pop(table, None)
+            self._remove_empty(table, revision)
             table = table.partition(b"/")[0]
         if revision:
             self.modified[table] = revision
@@ -117,6 +122,21 @@ class Tables:
                 children.pop(name, None)
                 if not children:
                     del self._children[parent]
+
+    def _remove_empty(self, table: bytes, revision: int) -> None:
+        del self._sizes[table]
+        self.modified.pop(table, None)
+        others = self._spellings[_folded(table)]
+        others.remove(table)
+        if not others:
+            del self._spellings[_folded(table)]
+        elif revision:
+            self.modified.update(dict.fromkeys(sorted(others), revision))
+
+
+def _folded(table: bytes) -> str:
+    """Return the lower-case form of a name, which may be percent-encoded."""
+    return unquote(table).lower()
 
 
 def _part_of(name: bytes, row: Row) -> bytes:
