@@ -8,6 +8,7 @@ import json
 import os
 import secrets
 import shlex
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -68,10 +69,17 @@ def command(config: KvConfig, before: str, *after: str) -> str:
 
 
 def restore_advice(config: KvConfig) -> str:
-    """Return the clause that tells how to begin a new cluster with this member's data."""
+    """Return the clause that tells how to begin a new cluster with this member's data.
+
+    For several members it names the current time, which ``quorate restore`` accepts only for some minutes.
+    """
+    if len(config.members) == 1:
+        return f"run {command(config, 'restore kv', config.data_dir)}"
+    time_option = ("--time", str(int(time.time()) + 1))
     return (
-        f"stop all members, copy {config.data_dir} to the others and restore each from that copy,"
-        f" and run {command(config, 'restore kv', config.data_dir)}"
+        f"stop all members, copy {config.data_dir} to the others,"
+        f" and run {command(config, 'restore kv', config.data_dir, *time_option)}."
+        " Restore each other member from its copy, with the same --time"
     )
 
 
@@ -158,8 +166,8 @@ def check(config: KvConfig) -> Identity:
     if member_list(config.members)[own] != identity.listed[own]:
         raise ConfigError(
             f"kv.members gives member {own} other addresses than {config.data_dir} has. If the member has"
-            f" moved, run {command(config, 'member move')}. If this is a copy, and the original will run too, run"
-            f" {command(config, 'restore kv', config.data_dir)} to make it another cluster",
+            f" moved, run {command(config, 'member move')}. If this is a copy, and the original will run too, make it"
+            f" another cluster: {restore_advice(config)}",
             config.file,
         )
     return identity
@@ -235,7 +243,7 @@ def check_owner(config: KvConfig) -> Identity:
 
 def _repair_advice(config: KvConfig) -> str:
     if len(config.members) == 1:
-        return f"To keep the data, run {command(config, 'restore kv', config.data_dir)}"
+        return f"To keep the data, {restore_advice(config)}"
     return f"To set the data aside and fetch it from the other members, run {command(config, 'rejoin kv')}"
 
 

@@ -4,7 +4,7 @@ import logging
 import os
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from quorate.common.address import is_loopback, split_host_port
 from quorate.common.disk import Remove, Rename, Sync, Write
@@ -14,7 +14,7 @@ from quorate.common.net.http.message import Pending, Request, Response, not_foun
 from quorate.common.net.http.origin_check import OriginCheck
 from quorate.common.net.http.server import HttpServer
 from quorate.common.security.tls_settings import REQUIRED
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.errors import ConfigError, StorageError, UsageError
 from quorate.node.ports import open_ports as exposure
 from quorate.node.ports.open_ports import OpenPort
@@ -42,6 +42,9 @@ from quorate.servers.kv.server.server import KvServer
 from quorate.servers.kv.server.service import KvService
 
 log = logging.getLogger(__name__)
+
+_ADVICE_LIFETIME: Final = 5 * MINUTE
+"""A third of the age up to which ``quorate restore`` accepts the time in the advice."""
 
 
 def run(config: KvConfig) -> int:
@@ -169,6 +172,7 @@ class KvProcess:
         )
         store = self._store = StoreComponent(env, tls.members, member, Backlog(env), self._role_changed)
         assert store.host is not None
+        self._advice_timer = env.call_at(env.now() + _ADVICE_LIFETIME, self._renew_advice)
         self._administration = AdminApi(store.host)
         self._metrics = Metrics(store.host, store.kv_server, store.disks[0].syncs, usage)
         hosts = [*config.hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
@@ -193,6 +197,11 @@ class KvProcess:
             return "If they run, see their status"
         advice = directory.restore_advice(self._config)
         return f"If most members have lost their data for good, and this one has the longest log, {advice}"
+
+    def _renew_advice(self) -> None:
+        assert self._store.host is not None
+        self._store.host.settings.recover = self._recovery_advice()
+        self._advice_timer = self._env.call_at(self._env.now() + _ADVICE_LIFETIME, self._renew_advice)
 
     def _role_changed(self, role: str) -> None:
         """Report the role, and compare the file with the members in the log."""
@@ -245,6 +254,7 @@ class KvProcess:
     def stop(self, stopped: Callable[[], None]) -> None:
         for listener in self._listeners:
             listener.close()
+        self._advice_timer.cancel()
         self._tls.close()
         self._store.stop()
         stopped()

@@ -41,23 +41,21 @@ class OperatedStore(OperatedService, Store):
         kept = [replica for replica in REPLICAS if replica not in replicas]
         if len(kept) == 1:
             self.stop(*kept)
-            self.restore_from(kept[0], *replicas, *kept)
+            self.restore_from(kept[0], time_option(), *replicas, *kept)
 
-    def restore_from(self, survivor: int, *replicas: int) -> str:
-        """Return the option ``--time``, which all members need."""
-        when = time_option()
+    def restore_from(self, survivor: int, when: str, *replicas: int) -> None:
+        """Restore members with the option ``when``, which is the ``--time`` that all of them need."""
         for replica in replicas:
             arguments = ["restore", "kv", f"{self.root}/{replica}.toml", f"{self.folder(survivor)}/data", when]
             subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT_S)
-        return when
 
     def unmount(self, *replicas: int) -> None:
         super().empty(*replicas)
 
-    def follow(self, replica: int, command: str, *options: str) -> None:
+    def follow(self, replica: int, command: str) -> None:
         """Run the last command in the member's log that matches the pattern ``command``."""
         *_, found = re.findall(f"`(quorate {command})`", self.process(replica).output())
-        subprocess.run([sys.executable, "-m", *shlex.split(found), *options], check=True, timeout=TIMEOUT_S)
+        subprocess.run([sys.executable, "-m", *shlex.split(found)], check=True, timeout=TIMEOUT_S)
 
     def replace_disks(self, *replicas: int) -> None:
         for replica in replicas:
@@ -100,8 +98,9 @@ def empty_on_two_while_one_runs(store: OperatedStore) -> None:
     table = subprocess.run(status, capture_output=True, text=True, timeout=TIMEOUT_S).stdout
     assert re.search(r"not serving +[1-9]", table), "the runbook chooses the survivor by this number"
     store.kill_all()
-    when = store.restore_from(3, 1, 2)
-    store.follow(3, "restore [^`]*", when)
+    *_, when = re.findall(r"--time (\d+)`", store.process(3).output())
+    store.restore_from(3, f"--time={when}", 1, 2)
+    store.follow(3, "restore [^`]*")
     assert list(store.folder(3).glob("data/set-aside-1/journal/*"))
     store.recover()
 

@@ -1,6 +1,8 @@
 """``quorate backup`` of running members, and ``quorate restore`` to a new cluster."""
 
 import os
+import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -25,6 +27,10 @@ from tests.support.processes import free_ports, wait_until
 from quorate.cli.main import main
 from quorate.clients.kv.errors import ConflictError
 from quorate.common.time_units import DAY
+from quorate.errors import CorruptionError, UsageError
+from quorate.node.store import config as nodeconfig
+from quorate.node.store import directory
+from quorate.servers.kv.protocol.admin_paths import SOCKET
 
 pytestmark = pytest.mark.slow
 
@@ -274,6 +280,35 @@ def test_a_data_folder_may_be_relative_and_new(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "quorate", "restore", "zookeeper", "zoo.cfg", "backup"]
     subprocess.run(command, cwd=tmp_path, check=True, timeout=TIMEOUT_S)
     assert list(tmp_path.glob("data/version-2/snapshot.*"))
+
+
+@pytest.mark.parametrize(("size", "change"), [(1, "identity"), (1, "addresses"), (3, "addresses"), (3, "cluster")])
+def test_restore_that_a_refusal_suggests_works_as_printed(tmp_path: Path, size: int, change: str) -> None:
+    with KvCluster(tmp_path, size) as old:
+        with old.client() as store:
+            store.put("kept", b"1")
+        leader = old.leader()
+    new = KvCluster(tmp_path, size, started=False) if change == "addresses" else old
+    files = {sid: tmp_path / f"{sid}.toml" for sid in range(1, size + 1)}
+    for sid, file in files.items():
+        text = new.configuration(sid)
+        file.write_text(re.sub("cluster = .*", 'cluster = "other"', text) if change == "cluster" else text)
+    config = nodeconfig.load(str(files.pop(leader)))
+    if change == "identity":
+        Path(config.data_dir, directory.FILE).unlink()
+    with pytest.raises((UsageError, CorruptionError)) as refusal:
+        directory.check(config)
+    (printed,) = re.findall(r"`quorate (restore kv .*?)`", str(refusal.value))
+    words = shlex.split(printed)
+    copies = [nodeconfig.load(str(file)) for file in files.values()]
+    for other in copies:
+        shutil.rmtree(other.data_dir)
+        shutil.copytree(config.data_dir, other.data_dir, ignore=shutil.ignore_patterns(SOCKET))
+    results = {quorate(*words).partition(": ")[2]}
+    results |= {quorate("restore", "kv", other.file, other.data_dir, *words[4:]).partition(": ")[2] for other in copies}
+    (result,) = results
+    assert result.startswith("1 keys; ")
+    assert all(directory.check(restored).has_log for restored in (config, *copies))
 
 
 @pytest.mark.parametrize("snapshots", [False, True])

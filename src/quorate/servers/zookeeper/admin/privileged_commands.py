@@ -230,7 +230,8 @@ class PrivilegedCommands:
             raise _CommandError(
                 HTTPStatus.NOT_IMPLEMENTED,
                 "a restored member would differ from the rest of its ensemble: stop all members, move their version-2 "
-                "folders away, and run `quorate restore zookeeper ZOO.CFG SNAPSHOT` for each",
+                "folders away, and run `quorate restore zookeeper ZOO.CFG SNAPSHOT --time NUMBER` for each, with one "
+                "result of `date +%s` as the number",
             )
         if not member.core.leading:
             raise _CommandError(HTTPStatus.SERVICE_UNAVAILABLE, "another restore is in progress")
