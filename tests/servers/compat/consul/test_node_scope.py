@@ -283,6 +283,66 @@ def test_transactions_on_keys_and_the_catalog_match_consul(ours: Agents, consul:
     compare_transactions(MIXED, ours, consul)
 
 
+def summary(agent: Agent, operations: Sequence[dict[str, object]]) -> list[str]:
+    """Run a transaction, and return its errors or the keys in its results."""
+    body: Any = outcome(agent, "PUT", "txn", operations)[1]
+    items = [result["KV"] for result in body["Results"] or () if "KV" in result]
+    errors = [f"{error['OpIndex']}: {error['What']}" for error in body["Errors"] or ()]
+    return errors or [f"{item['Key']}={item['Value']} {item['LockIndex']} {item.get('Session')}" for item in items]
+
+
+def around_the_end_of_a_session(agent: Agent, ending: Sequence[dict[str, object]], behavior: str) -> list[str]:
+    """Return the outcome of several transactions that contain ``ending``, each with the keys and sessions after it."""
+    outcomes = []
+    for number in range(8):
+        agent.put("/v1/txn", [node("set"), service("set"), check("set", ServiceID="t1")])
+        settings = {
+            "Node": "t",
+            "NodeChecks": [],
+            "ServiceChecks": [{"ID": "c"}],
+            "Behavior": behavior,
+            "LockDelay": "60s",
+        }
+        own = agent.put("/v1/session/create", settings)["ID"]
+        other = agent.put("/v1/session/create", {"Node": "n3", "LockDelay": "0s"})["ID"]
+        held, free = (f"{own}/{name}" for name in ("held", "free"))
+        agent.put("/v1/txn", [key("lock", held, Session=own, Value="MQ==")])
+        operations = [
+            [*ending, key("lock", free, Session=own)],
+            [key("lock", free, Session=own), key("get", free), *ending, key("get-tree", own)],
+            [key("check-session", held, Session=own), *ending, key("check-session", held, Session=own)],
+            [*ending, key("unlock", held, Session=own)],
+            [key("unlock", held, Session=own), *ending, key("get", held)],
+            [*ending, key("set", held, Value="Mg==")],
+            [*ending, key("lock", held, Session=other), key("lock", held, Session=own)],
+            [*ending, key("lock", held, Session=other)],
+        ][number]
+        during, after = summary(agent, operations), summary(agent, [key("get-tree", own)])
+        outcomes.append(f"{during} {after} {len(agent.get('/v1/session/node/t'))}")
+        agent.put(f"/v1/session/destroy/{other}")
+        agent.put("/v1/txn", [key("delete-tree", ""), node("delete")])
+    return outcomes
+
+
+ENDINGS = {
+    "node": [node("delete")],
+    "service": [service("delete")],
+    "check": [check("delete")],
+    "critical": [check("set", ServiceID="t1", Status="critical")],
+    "briefly critical": [check("set", ServiceID="t1", Status="critical"), check("set", ServiceID="t1")],
+    "only a warning": [check("set", ServiceID="t1", Status="warning")],
+}
+
+
+@pytest.mark.parametrize("behavior", ["release", "delete"])
+@pytest.mark.parametrize("name", ENDINGS)
+def test_session_ends_between_the_operations_of_a_transaction_as_in_consul(
+    ours: Agents, consul: Original[Agents], name: str, behavior: str
+) -> None:
+    theirs = consul.responses(lambda real: around_the_end_of_a_session(real.all[1], ENDINGS[name], behavior))
+    assert around_the_end_of_a_session(ours.all[1], ENDINGS[name], behavior) == theirs
+
+
 def test_keys_and_the_catalog_share_one_index_sequence(client: Agent) -> None:
     results = client.put("/v1/txn", [key("set", "index"), node("set"), service("set")])["Results"]
     (index,) = {next(iter(result.values()))["ModifyIndex"] for result in results}

@@ -114,7 +114,7 @@ def _names(random: Random) -> tuple[bytes, ...]:
 
 
 def _change_rows(random: Random) -> bytes:
-    kinds = (rows.EXPECT, rows.EXPECT_RENEWALS, rows.DELETE, rows.DELETE, rows.RENEW, *[rows.PUT] * 5)
+    kinds = (rows.EXPECT, rows.EXPECT_RENEWALS, rows.DELETE, rows.DELETE, rows.RENEW, rows.END_EARLY, *[rows.PUT] * 5)
     operations = [
         rows.RowOperation(kind, random.choice(ROWS), random.choice((0, *NUMBERS[:3])), random.choice(METAS), parents)
         for kind, parents in [(random.choice(kinds), _names(random)) for _ in range(random.randrange(5))]

@@ -158,3 +158,16 @@ def test_deletion_of_something_absent_conflicts_with_its_creation(servers: Virtu
     servers.advance(1)
     assert servers.request(1, "GET", "/v1/kv/k").status == 404
     assert not servers.get("catalog/node/a" if kind == "node" else "catalog/service/web")
+
+
+def test_session_that_ends_within_a_transaction_leaves_its_lock_delay_on_all_members(servers: VirtualServers) -> None:
+    own = servers.put("session/create", {"Node": "a", "Checks": [], "Behavior": "delete", "LockDelay": "60s"})["ID"]
+    servers.put("txn", [{"Node": {"Verb": "set", "Node": {"Node": "b", "Address": "10.9.9.8"}}}])
+    other = servers.put("session/create", {"Node": "b", "Checks": []})["ID"]
+    lock = {"KV": {"Verb": "lock", "Key": "job", "Session": own}}
+    servers.put("txn", [lock, node("delete"), {"KV": {"Verb": "set", "Key": "job", "Value": "MQ=="}}])
+    servers.restart(3)
+    for sid in MEMBERS:
+        (item,) = servers.request(sid, "GET", "/v1/kv/job").json
+        assert (item["Value"], item.get("Session")) == ("MQ==", None)
+        assert servers.put(f"kv/job?acquire={other}", "", sid) is False

@@ -60,7 +60,9 @@ from quorate.servers.consensus.paxos.wire import pack_entries, unpack_entries
 
 FOLDER = "journal"
 MAGIC = b"QUORJRNL"
-VERSION = 4
+VERSION = 5
+_READABLE = (4, VERSION)
+"""Version 4 has the same records, but its commands have no END_EARLY (``kv.protocol.rows``)."""
 HEADER = Struct(">8sII")
 """The magic, the version, and the segment's number."""
 RECORD = Struct(">IBIII")
@@ -160,6 +162,8 @@ class Journal:
         self._folder = folder and folder.rstrip("/") + "/"
         self._segments: deque[_Segment] = deque()
         self._position = _Position(GroupLog())
+        self._version = VERSION
+        """The version of the newest segment. Nothing is appended to a segment of an earlier version."""
         self._offset = 0
         self._allocated = 0
         self._durable = 0
@@ -237,7 +241,7 @@ class Journal:
         if not writes:
             self._disk.submit(operations, done)
             return
-        if not self._offset or self._offset > self._segment_size:
+        if not self._offset or self._offset > self._segment_size or self._version != VERSION:
             operations += self._begin(pieces)
         for write in writes:
             self._pack(write, pieces)
@@ -292,7 +296,7 @@ class Journal:
             position.promised, position.accepted, position.base, position.last, position.decided, self.id
         )
         self._record(STATE, [body], pieces)
-        self._offset = len(header)
+        self._version, self._offset = VERSION, len(header)
         self._allocated = self._durable = 0
         path = path_of(number)
         return [Remove(path), disks.Write(path, 0, [header]), Sync(FOLDER)]
@@ -363,6 +367,7 @@ class Journal:
                 repairs += (Remove(path_of(number)), Sync(FOLDER))
                 continue
             self._segments.append(_Segment(number))
+            self._version = reader.version
             self._offset = self._durable = reader.end
             self._allocated = reader.size
             if reader.torn:
@@ -475,6 +480,7 @@ class _Reader:
     def __init__(self, disk: Disk, path: str, shown: str, number: int) -> None:
         self.shown = shown
         self.size = disk.size(path)
+        self.version = VERSION
         self.end = 0
         self.torn: str | None = None
         self._data = disk.read(path)
@@ -502,16 +508,17 @@ class _Reader:
     def _header(self) -> bool:
         """Check the file's header. Return False if it never became durable."""
         head = self._data[: HEADER.size]
-        expected = HEADER.pack(MAGIC, VERSION, self._number)
-        if head != expected and expected.startswith(head.rstrip(b"\0")):
+        expected = [HEADER.pack(MAGIC, version, self._number) for version in _READABLE]
+        if head not in expected and any(header.startswith(head.rstrip(b"\0")) for header in expected):
             self.torn = "no header" if self._data.strip(b"\0") else None
             return False
         if len(head) < HEADER.size or not head.startswith(MAGIC):
             raise UsageError(f"{self.shown} is not a journal: it begins with {head[:8]!r}")
         _, version, number = HEADER.unpack(head)
         formats.check_version(self.shown, version, VERSION)
-        if version != VERSION:
+        if version not in _READABLE:
             raise UsageError(f"{self.shown} is a journal of format {version}, expected format {VERSION}")
+        self.version = version
         if number != self._number:
             raise CorruptionError(self.shown, 0, f"its header names segment {number:x}")
         return True

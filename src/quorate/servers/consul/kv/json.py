@@ -3,7 +3,7 @@
 import json
 import re
 from base64 import b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from operator import attrgetter
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -31,7 +31,7 @@ def key_name(key: bytes) -> str:
     return key.decode("utf-8", "replace")
 
 
-def item_json(item: StoredItem, leases: dict[int, StoredLease], *, value: bool = True) -> dict[str, Any]:
+def item_json(item: StoredItem, leases: Mapping[int, StoredLease], *, value: bool = True) -> dict[str, Any]:
     """Return a key's JSON. With ``value`` false, its Value is null."""
     entry: dict[str, Any] = {
         "LockIndex": item.lock_index,

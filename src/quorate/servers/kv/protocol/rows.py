@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from quorate.errors import RemoteProtocolError
 
-EXPECT, EXPECT_RENEWALS, PUT, DELETE, RENEW, TOUCH = range(1, 7)
+EXPECT, EXPECT_RENEWALS, PUT, DELETE, RENEW, TOUCH, END_EARLY = range(1, 8)
 """The kinds of operations. If an expectation does not hold, the command has no effect.
 
 - EXPECT: the row was last put at the revision ``number`` (0: it does not exist).
@@ -29,6 +29,8 @@ EXPECT, EXPECT_RENEWALS, PUT, DELETE, RENEW, TOUCH = range(1, 7)
 - PUT, DELETE: replace or delete the row.
 - RENEW: count a renewal of the label ``data``, such as the id of a check. The store's revision does not advance.
 - TOUCH: advance the indexes of the tables in which the name has children. The command must also change a row.
+- END_EARLY: the leases whose rows have the name as a parent end before the commit ``number`` of the inner SEQUENCE,
+  instead of after its last one. The command must also delete the name.
 """
 LEASES: Final = b"leases "
 """The prefix of the rows that stand for leases."""
@@ -89,7 +91,7 @@ def change_rows_of(data: bytes) -> tuple[int, list[RowOperation], int, bytes]:
     body, operations = data[_HEAD.size : at], []
     while at < len(data):
         operation, number, name_size, size, parents_size = _OPERATION.unpack_from(data, at)
-        if not EXPECT <= operation <= TOUCH:
+        if not EXPECT <= operation <= END_EARLY:
             raise RemoteProtocolError(f"a row operation of unknown kind {operation}")
         start = at + _OPERATION.size
         middle = start + name_size

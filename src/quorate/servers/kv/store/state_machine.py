@@ -5,7 +5,7 @@ and returns the encoded result of each command. Changes that depend on time are 
 session, and the end of a lock delay. The leader proposes them according to its clock (``kv.server.expiry``).
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Final
 
 from quorate.servers.kv.protocol import commands
@@ -61,7 +61,7 @@ from quorate.servers.kv.protocol.results import (
     pack_error,
     pack_locked,
 )
-from quorate.servers.kv.protocol.rows import LEASES, change_rows_of, lease_of_row, lease_row
+from quorate.servers.kv.protocol.rows import END_EARLY, LEASES, RowOperation, change_rows_of, lease_of_row, lease_row
 from quorate.servers.kv.store import intents
 from quorate.servers.kv.store.intents import NOTHING, Intent, Locks, Outcomes
 from quorate.servers.kv.store.mvcc import MvccStore
@@ -89,13 +89,17 @@ class StoredSession:
 class _View:
     """The store with a commit's pending changes on top of it. A change of version 0 is a deletion."""
 
-    __slots__ = ("_size", "_store", "changed")
+    __slots__ = ("_size", "_store", "changed", "delays", "ended")
 
     def __init__(self, store: MvccStore) -> None:
         self._store = store
         self._size = 0
         """The number of bytes read so far."""
         self.changed: dict[bytes, StoredItem] = {}
+        self.ended: set[int] = set()
+        """The leases that have ended in this view."""
+        self.delays: dict[bytes, int] = {}
+        """The lock delays that begin because these leases have ended."""
 
     def get(self, key: bytes) -> StoredItem | None:
         item = self.changed.get(key) if self.changed else None
@@ -302,16 +306,20 @@ class KvStateMachine:
                     conflicts.append(_conflicting(part, write.key, item))
         return conflicts
 
-    def _without_lease(self, writes: list[Write]) -> Write | None:
-        """Return the first write that names a lease that does not exist, or None."""
+    def _without_lease(self, writes: list[Write], ended: Container[int] = ()) -> Write | None:
+        """Return the first write that names a lease that does not exist or has ``ended``, or None."""
         for write in writes:
             kind, lease = write.kind, write.lease
-            if (kind == ACQUIRE or (kind == PUT and lease)) and lease not in self.leases:
+            if (kind == ACQUIRE or (kind == PUT and lease)) and (lease not in self.leases or lease in ended):
                 return write
         return None
 
-    def _sequence(self, body: bytes) -> bytes:
-        """Apply a SEQUENCE. A commit that fails is reported and skipped, and the later ones are still checked."""
+    def _sequence(self, body: bytes, ending: Mapping[int, list[int]] = {}) -> bytes:
+        """Apply a SEQUENCE. A commit that fails is reported and skipped, and the later ones are still checked.
+
+        ``ending`` has the leases that end before a commit, by its position. The caller must then revoke them. A commit
+        that needs such a lease reports it as the key's holder.
+        """
         store = self.store
         commits = commands.sequence_of(body)
         if self.locks.intents and (blocking := self.locks.against(map(commands.commit_of, commits))):
@@ -321,12 +329,17 @@ class KvStateMachine:
         numbers: list[int] = []
         items: list[list[StoredItem]] = []
         for part, commit in enumerate(commits):
+            if part in ending:
+                self._end_leases(ending[part], view)
             conditions, writes, reads = commands.commit_of(commit)
             found = self._conflicts(conditions, writes, view)
-            missing = self._without_lease(writes)
+            missing = self._without_lease(writes, view.ended)
             if missing is not None or found:
                 key = found[0].key if missing is None else missing.key
-                conflicts.append(_conflicting(part, key, view.get(key)))
+                conflict = _conflicting(part, key, view.get(key))
+                if missing is not None and missing.lease in view.ended:
+                    conflict = KeyConflict(part, key, conflict.version, conflict.modified, missing.lease)
+                conflicts.append(conflict)
                 continue
             numbers += self._write(writes, view)
             if not view.read_all(reads, items):
@@ -513,6 +526,9 @@ class KvStateMachine:
         # Increment even if the changes cancel out, because the results refer to this revision.
         store.revision += 1
         self._set_all(view.changed)
+        for key, delay_ms in view.delays.items():
+            self.delays[key] = delay_ms
+            self.timed((DELAY, key), delay_ms)
 
     def _set_all(self, changed: dict[bytes, StoredItem]) -> None:
         """Replace the items of the keys, and update the keys and locks of the affected leases."""
@@ -572,47 +588,49 @@ class KvStateMachine:
         self.timed((LEASE, id_), ttl_ms)
         return pack_done(self.store.revision, [id_])
 
-    def _revoke(self, ids: Iterable[int]) -> bytes:
+    def _revoke(self, ids: Sequence[int]) -> bytes:
         """Revoke the leases that exist. All their keys change at one revision."""
-        store = self.store
+        store, view = self.store, _View(self.store)
         revision = store.revision + 1
-        changed: dict[bytes, StoredItem] = {}
-        gone = 0
-        for id_ in ids:
-            lease = self.leases.get(id_)
-            if lease is None:
-                continue
-            gone += 1
-            for key in lease.locks:
-                before = changed.get(key) or store.current[key]
-                if not before.version:
-                    continue
-                if lease.behaviour == commands.DELETE_LOCKED:
-                    changed[key] = StoredItem(key, b"", 0, 0, revision)
-                else:
-                    changed[key] = StoredItem(
-                        key,
-                        before.value,
-                        before.version + 1,
-                        before.created,
-                        revision,
-                        before.lease,
-                        before.flags,
-                        before.lock_index,
-                    )
-                if lease.lock_delay_ms:
-                    self.delays[key] = lease.lock_delay_ms
-                    self.timed((DELAY, key), lease.lock_delay_ms)
-            for key in lease.keys:
-                changed[key] = StoredItem(key, b"", 0, 0, revision)
+        gone = sum(id_ in self.leases for id_ in ids)
         if gone:
+            self._end_leases(ids, view)
+            self._install(view)
             store.revision = self.lease_revision = revision
-            self._set_all(changed)
             for id_ in ids:
                 if self.leases.pop(id_, None) is not None:
                     self.timed((LEASE, id_), ENDED)
                     self.tables.delete(lease_row(id_), revision)
         return pack_done(store.revision, [gone])
+
+    def _end_leases(self, ids: Iterable[int], view: "_View") -> None:
+        """Release the locks and delete the keys that the leases have in the view, at the next revision."""
+        revision = self.store.revision + 1
+        written = list(view.changed)
+        for id_ in ids:
+            lease = self.leases.get(id_)
+            if lease is None:
+                continue
+            view.ended.add(id_)
+            for key in (*lease.locks, *lease.keys, *written):
+                item = view.get(key)
+                if item is None or id_ not in (item.holder, item.lease):
+                    continue
+                if item.holder == id_ and lease.lock_delay_ms:
+                    view.delays[key] = lease.lock_delay_ms
+                if item.lease == id_ or lease.behaviour == commands.DELETE_LOCKED:
+                    view.changed[key] = StoredItem(key, b"", 0, 0, revision)
+                else:
+                    view.changed[key] = StoredItem(
+                        key,
+                        item.value,
+                        item.version + 1,
+                        item.created,
+                        revision,
+                        item.lease,
+                        item.flags,
+                        item.lock_index,
+                    )
 
     # ---- Rows
 
@@ -624,7 +642,10 @@ class KvStateMachine:
             return pack_error(commands.OUTDATED, store.revision)
         # Use at least revision 2, because Consul's clients treat index 1 as "not ready".
         revision = max(store.revision + 1, 2)
-        result = self._execute(kind, inner) if kind else pack_done(0, [0])
+        if kind == SEQUENCE:
+            result = self._sequence(inner, self._ending_early(operations))
+        else:
+            result = self._execute(kind, inner) if kind else pack_done(0, [0])
         if result[0] == commands.OK:
             changed = self.tables.apply(operations, revision, now_ms)
             if changed:
@@ -632,6 +653,15 @@ class KvStateMachine:
             result = result[:1] + commands.U64.pack(store.revision) + result[9:]
             self._revoke_deleted(changed)
         return result
+
+    def _ending_early(self, operations: list[RowOperation]) -> dict[int, list[int]]:
+        """Return the leases of the END_EARLY operations, by the position of the commit before which they end."""
+        ending: dict[int, list[int]] = {}
+        for operation in operations:
+            if operation.kind == END_EARLY:
+                leases = sorted(filter(None, map(lease_of_row, self.tables.children(operation.name))))
+                ending.setdefault(operation.number, []).extend(leases)
+        return ending
 
     def _revoke_deleted(self, names: list[bytes]) -> None:
         """Revoke the leases whose rows are among ``names`` and no longer exist."""

@@ -14,6 +14,7 @@ from typing import Final
 from quorate.servers.kv.protocol.results import Result
 from quorate.servers.kv.protocol.rows import (
     DELETE,
+    END_EARLY,
     EXPECT,
     EXPECT_RENEWALS,
     PUT,
@@ -218,6 +219,18 @@ class Transaction:
         """
         parents = (on_node(node), *[while_healthy(node, check) for check in checks])
         self._later.append(RowOperation(PUT, lease_row(lease), data=b"{}", parents=parents))
+
+    def end_sessions(self, node: str, check: str) -> None:
+        """End the sessions that depend on a check, even if the transaction leaves that check passing."""
+        self._later.append(RowOperation(DELETE, while_healthy(node, check)))
+
+    def end_sessions_before(self, commit: int, node: str, check: str) -> None:
+        """Let the SEQUENCE see the end of sessions from its commit number ``commit`` on.
+
+        These are the sessions of a check that was passed to ``end_sessions``. If ``check`` is empty, they are those of
+        a node that was passed to ``deregister_node``.
+        """
+        self._later.append(RowOperation(END_EARLY, while_healthy(node, check) if check else on_node(node), commit))
 
     def has_session(self, lease: int) -> bool:
         """Return whether the lease is that of a session."""

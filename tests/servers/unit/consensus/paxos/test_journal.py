@@ -439,12 +439,23 @@ def test_segment_without_its_state_is_corruption() -> None:
         files.recover()
 
 
-@pytest.mark.parametrize(("version", "problem"), [(3, "of format 3, expected format 4"), (5, "has format version 5")])
+@pytest.mark.parametrize(("version", "problem"), [(3, "of format 3, expected format 5"), (6, "has format version 6")])
 def test_journal_of_another_format_is_refused(version: int, problem: str) -> None:
     files, _ = three_segments()
     files.change(8, version.to_bytes(4))
     with pytest.raises(UsageError, match=problem):
         files.recover()
+
+
+def test_segment_of_version_4_is_read_and_not_extended() -> None:
+    files = Files()
+    files.journal([[append(b"old")]])
+    files.change(8, (4).to_bytes(4))
+    before = files.disk.read(path_of(1))
+    assert files.journal([[append(b"new")], [append(b"newer")]]).segments == 2
+    assert files.disk.read(path_of(1)) == before
+    assert HEADER.unpack_from(files.disk.read(path_of(2)))[1] == 5
+    assert [entry.payload for entry in files.recover()[0].entries] == [b"old", b"new", b"newer"]
 
 
 @pytest.mark.parametrize("source", [1, 3])

@@ -2,9 +2,13 @@
 
 The operations run in order on a copy of the records that they touch. A check has the index of its node or service.
 Its ``cas`` accepts each index that it has had since it last changed itself.
+
+The store runs the operations on keys. The catalog affects keys only by ending sessions, so the store is told between
+which of its operations that happens.
 """
 
-from collections.abc import Sequence
+from bisect import bisect
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorate.servers.consul.acl.resolver import DENIED, Authorizer
@@ -14,9 +18,12 @@ from quorate.servers.consul.catalog.json import JsonObject, check_json, checks_o
 from quorate.servers.consul.catalog.register_request import RegisterRequest, parse_check, parse_instance, parse_node_id
 from quorate.servers.consul.protocol.errors import HttpError
 from quorate.servers.consul.protocol.go_json import Fields
+from quorate.servers.kv.protocol.items import StoredLease
+from quorate.servers.kv.protocol.rows import lease_of_row
 from quorate.servers.registry.registry import Transaction, unchangeable
 from quorate.servers.registry.state.hosts import canonical_node, unless_implied
 from quorate.servers.registry.state.records import (
+    CRITICAL,
     SERF_HEALTH,
     Check,
     Instance,
@@ -26,7 +33,7 @@ from quorate.servers.registry.state.records import (
     is_copy,
     without_check,
 )
-from quorate.servers.registry.state.rows import check_row_of
+from quorate.servers.registry.state.rows import check_row_of, on_node
 
 KINDS: Final = ("Node", "Service", "Check")
 _VERBS: Final = ("get", "set", "cas", "delete", "delete-cas")
@@ -123,6 +130,8 @@ class CatalogTxn:
         self.nodes: dict[str, Node | None] = {}
         self.instances: dict[Key, Instance | None] = {}
         self._deregistered: list[str] = []
+        self._ended: list[tuple[int, str, str]] = []
+        """The position of each operation that ends sessions, with their node, and their check or an empty string."""
         self._operations = operations
         self._backend = backend
         self._authorizer = authorizer
@@ -140,8 +149,8 @@ class CatalogTxn:
         # If any operation was denied, report only the denials. Other errors would reveal which objects exist.
         self.errors = [error for error in self.errors if error["What"] == DENIED[1]] or self.errors
 
-    def write_to(self, transaction: Transaction) -> None:
-        """Add the reads and writes to ``transaction``.
+    def write_to(self, transaction: Transaction, key_positions: Sequence[int]) -> None:
+        """Add the reads and writes to ``transaction``. ``key_positions`` are those of the operations on keys.
 
         A member's node and service are derived from the member list, so merely reading them does not store them.
         """
@@ -168,6 +177,17 @@ class CatalogTxn:
         for key, instance in self.instances.items():
             if key.node not in self._deregistered if instance is None else instance.modified == _CHANGED:
                 transaction.set(key, instance)
+        for position, name, check in self._ended:
+            if check:
+                transaction.end_sessions(name, check)
+            if (commit := bisect(key_positions, position)) < len(key_positions):
+                transaction.end_sessions_before(commit, name, check)
+
+    def affected_sessions(self) -> dict[int, StoredLease]:
+        """Return the sessions of the nodes on which the operations end any, by lease. Call this before the commit."""
+        machine = self._backend.registry.service.machine
+        rows = [row for name in {name for _, name, _ in self._ended} for row in machine.tables.children(on_node(name))]
+        return {id_: machine.leases[id_] for id_ in map(lease_of_row, rows) if id_ in machine.leases}
 
     def results(self, index: int) -> list[tuple[int, JsonObject]]:
         """Return the results that the client may read, with their operations' positions. ``index`` is the commit's."""
@@ -243,10 +263,15 @@ class CatalogTxn:
             self.nodes[after.name] = after
         return after
 
-    def _remove_node(self, node: Node) -> None:
+    def _remove_node(self, operation: CatalogOperation, node: Node) -> None:
         self.instances.update(dict.fromkeys(instance.key for instance in self._on_node(node)))
         self.nodes[node.name] = None
         self._deregistered.append(node.name)
+        self._ended.append((operation.position, node.name, ""))
+
+    def _end_sessions(self, operation: CatalogOperation, checks: Iterable[Check]) -> None:
+        """End the sessions of checks that the operation removes or makes critical."""
+        self._ended += [(operation.position, operation.node, check.id) for check in checks if check.status != CRITICAL]
 
     # ---- conditions
 
@@ -301,7 +326,7 @@ class CatalogTxn:
         self._compare(operation, node)
         if operation.verb.startswith("delete"):
             if node is not None:
-                self._remove_node(node)
+                self._remove_node(operation, node)
             return
         new_node = operation.value
         assert isinstance(new_node, Node)
@@ -317,7 +342,7 @@ class CatalogTxn:
             )
         if same_id is not None and same_id is not node:
             self._require_owner(same_id)
-            self._remove_node(same_id)
+            self._remove_node(operation, same_id)
         self._get(operation, self._put(node, RegisterRequest(new_node, False, None, (), {}).node_edit(node)))
 
     def _run_service(self, operation: CatalogOperation) -> None:
@@ -333,6 +358,7 @@ class CatalogTxn:
         if operation.verb.startswith("delete"):
             if found is not None:
                 self.instances[found.key] = None
+                self._end_sessions(operation, found.checks)
             return
         if node is None:
             raise _FailedError("Missing node registration")
@@ -365,9 +391,11 @@ class CatalogTxn:
         self._compare(operation, holder)
         if not deletes and target is None:
             raise _FailedError(f"Missing {'node' if node is None else 'service'} registration")
+        assert isinstance(operation.value, Check)
+        if holder is not None and (deletes or operation.value.status == CRITICAL):
+            self._end_sessions(operation, [check for check in holder.checks if _same(check.id, operation.id)])
         if holder is not None and (deletes or holder is not target or holder.check(operation.id) is None):
             removed = self._put(holder, without_check(holder, operation.id))
             target = removed if holder is target else target
         if target is not None and not deletes:
-            assert isinstance(operation.value, Check)
             self._get(operation, self._put(target, target.with_check(operation.value)), operation.value)

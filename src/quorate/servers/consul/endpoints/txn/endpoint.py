@@ -16,6 +16,7 @@ from quorate.servers.consul.kv.backend import Callback, KvBackend
 from quorate.servers.consul.protocol.errors import HttpError
 from quorate.servers.consul.protocol.go_json import Fields, decode, of_kind
 from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.items import StoredLease
 from quorate.servers.kv.protocol.results import Result
 from quorate.servers.registry.registry import Transaction
 
@@ -49,7 +50,7 @@ class TxnEndpoint:
 
         def run() -> Response | Pending:
             if not reads_only:
-                return _Write(catalog, authorizer, records).run(store, keys)
+                return _Write(catalog, authorizer, records, keys).run(store)
             # The catalog and the keys are read in the same iteration of the event loop.
             return kv_txn.run(store, authorizer, keys, with_catalog) if keys else with_catalog([], [])
 
@@ -88,17 +89,23 @@ class _Write:
     """A transaction that has operations on the catalog, and writes something."""
 
     def __init__(
-        self, backend: CatalogBackend, authorizer: Authorizer, operations: Sequence[catalog_txn.CatalogOperation]
+        self,
+        backend: CatalogBackend,
+        authorizer: Authorizer,
+        operations: Sequence[catalog_txn.CatalogOperation],
+        keys: list[kv_txn.KeyOperation],
     ) -> None:
         self._backend = backend
         self._authorizer = authorizer
         self._operations = operations
+        self._keys = keys
         self._txn: CatalogTxn | None = None
+        self._ended: dict[int, StoredLease] = {}
         self._revision = 0
 
-    def run(self, store: KvBackend, keys: list[kv_txn.KeyOperation]) -> Response | Pending:
-        if keys:
-            return kv_txn.run(store, self._authorizer, keys, self._respond, self._commit)
+    def run(self, store: KvBackend) -> Response | Pending:
+        if self._keys:
+            return kv_txn.run(store, self._authorizer, self._keys, self._respond, self._commit, self._ended)
         return respond_later(partial(self._commit, b""), lambda _: self._respond([], []))
 
     def _commit(self, sequence: bytes, callback: Callback[Result]) -> None:
@@ -108,7 +115,8 @@ class _Write:
             nonlocal attempt
             attempt, self._txn = transaction, CatalogTxn(self._backend, self._authorizer, self._operations)
             if not self._txn.errors:
-                self._txn.write_to(transaction)
+                self._txn.write_to(transaction, [key.position for key in self._keys])
+                self._ended.update(self._txn.affected_sessions())
                 transaction.command = commands.SEQUENCE if sequence else 0, sequence
 
         def done(error: str | None) -> None:

@@ -8,7 +8,8 @@ without any permissions may send one.
 
 import json
 from base64 import b64decode
-from collections.abc import Callable
+from collections import ChainMap
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -22,7 +23,7 @@ from quorate.servers.consul.protocol.errors import HttpError
 from quorate.servers.consul.protocol.go_json import Fields
 from quorate.servers.kv.protocol import commands
 from quorate.servers.kv.protocol.commands import Condition, Read, Write
-from quorate.servers.kv.protocol.items import StoredItem
+from quorate.servers.kv.protocol.items import StoredItem, StoredLease
 from quorate.servers.kv.protocol.results import KeyConflict, Result
 from quorate.servers.kv.store.state_machine import KvStateMachine
 
@@ -62,11 +63,12 @@ def run(
     operations: list[KeyOperation],
     respond: Callable[[Results, list[dict[str, Any]]], Response],
     execute: Execute | None = None,
+    ended: Mapping[int, StoredLease] = {},
 ) -> Response | Pending:
     """Run ``operations``, which must not be empty. Raises HttpError.
 
     ``respond`` builds the response from the results and errors. ``execute`` runs the key operations together with
-    operations on the catalog.
+    operations on the catalog, and adds the sessions that these may end to ``ended``, because results can name them.
     """
     missing = [
         {"OpIndex": operation.position, "What": "Must provide key"}
@@ -89,7 +91,8 @@ def run(
             raise HttpError(413, commands.MESSAGES[result.status])
         if result.status == commands.CONFLICT:
             return respond([], _errors(operations, result, service.machine))
-        return respond(_results(operations, result, service.machine, authorizer), [])
+        leases = ChainMap(service.machine.leases, dict(ended))
+        return respond(_results(operations, result, leases, authorizer), [])
 
     if execute is not None:
         return respond_later(partial(execute, body), finished)
@@ -196,7 +199,8 @@ def _error_text(operation: KeyOperation, found: KeyConflict, machine: KvStateMac
         return _MISSING[verb].format(key=key)
     if verb in ("lock", "unlock") and not session:
         return "missing session"
-    if verb == "lock" and lease_of(session) not in machine.leases:
+    # A lock cannot conflict with its own session, unless an earlier operation has ended that session.
+    if verb == "lock" and (lease_of(session) not in machine.leases or found.holder == lease_of(session)):
         return f'invalid session "{session}"' if len(session) == ID_SIZE else NO_ID
     lease = machine.leases.get(found.holder)
     return _CONFLICT_TEXTS[verb].format(
@@ -209,7 +213,7 @@ def _error_text(operation: KeyOperation, found: KeyConflict, machine: KvStateMac
 
 
 def _results(
-    operations: list[KeyOperation], result: Result, machine: KvStateMachine, authorizer: Authorizer
+    operations: list[KeyOperation], result: Result, leases: Mapping[int, StoredLease], authorizer: Authorizer
 ) -> Results:
     entries: Results = []
     reads = iter(result.items)
@@ -219,7 +223,7 @@ def _results(
             if not items and operation.verb == "get-or-empty":
                 items = [StoredItem(operation.key, b"", 0, 0, 0)]
             entries += [
-                (operation.position, {"KV": item_json(item, machine.leases, value=operation.verb.startswith("get"))})
+                (operation.position, {"KV": item_json(item, leases, value=operation.verb.startswith("get"))})
                 for item in items
                 if not authorizer.restricted or authorizer.allows("key", key_name(item.key))
             ]
