@@ -35,8 +35,8 @@ def why_no_eureka() -> str:
 class Eureka:
     """A Eureka server process at ``address`` ("host:port"). ``settings`` are added to STANDALONE and NO_DELAYS.
 
-    With ``defaults``, it has no NO_DELAYS. Without ``original``, it is ``quorate eureka``, whose command begins with
-    ``prefix``.
+    With ``defaults``, it has no NO_DELAYS, and with ``registers`` no STANDALONE. Without ``original``, it is
+    ``quorate eureka``, whose command begins with ``prefix``.
     """
 
     def __init__(
@@ -48,6 +48,7 @@ class Eureka:
         *,
         original: bool = True,
         defaults: bool = False,
+        registers: bool = False,
         prefix: Sequence[str] = (),
     ) -> None:
         port = port or free_ports(1)[0]
@@ -58,7 +59,7 @@ class Eureka:
         own = (f"--server.port={port}", "--server.address=127.0.0.1")
         with open(self._log, "wb") as log:
             self._process = subprocess.Popen(
-                [*command, *own, *STANDALONE, *(() if defaults else NO_DELAYS), *settings],
+                [*command, *own, *(() if registers else STANDALONE), *(() if defaults else NO_DELAYS), *settings],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -20,10 +20,13 @@ from quorate.common.time_units import SECOND
 from quorate.node.ports import open_ports
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process import syscalls
 from quorate.runtime.tls.builder import ContextBuilder
 from quorate.servers.consul.http.limits import EUREKA_BODY_MAX
 from quorate.servers.eureka.config import EurekaConfig
 from quorate.servers.eureka.endpoints import PREFIX
+from quorate.servers.eureka.instance_info import LOCALHOST
+from quorate.servers.eureka.self_registration import SelfRegistration
 from quorate.servers.eureka.server import EurekaServer
 from quorate.servers.eureka.settings import basic_authorization
 from quorate.servers.eureka.statuses import status
@@ -66,6 +69,13 @@ class EurekaProcess:
             open_ports.warn([open_ports.OpenPort(config.address, config.port, "register instances", closed_by)])
         env.advanced.append(server.age)
         env.cache_resets.append(self._reset)
+        self._registration: SelfRegistration | None = None
+        if config.own_instance is not None:
+            secure = config.tls is not None
+            fields = config.own_instance.fields(_own_address(config), config.port, config.context_path, secure=secure)
+            registration = self._registration = SelfRegistration(env, server.peers, fields)
+            server.ready_listeners.append(registration.renew)
+            env.advanced.append(lambda _: registration.renew())
         server.ready_listeners.append(self._report_ready)
         server.peers.update({peer: https if peer.secure else env for peer in config.peers})
         server.start()
@@ -81,17 +91,24 @@ class EurekaProcess:
         self._env.report_role(_ROLE)
 
     def _reset(self) -> None:
-        """Forget all instances, because a test has ended."""
+        """Forget all instances except the server's own, because a test has ended."""
         for id_ in list(self._server.leases.instances):
-            self._server.leases.remove(id_)
+            if self._registration is None or id_ != self._registration.id:
+                self._server.leases.remove(id_)
         self._server.cache.clear()
 
     def _count(self) -> int:
         return len(self._server.leases.instances)
 
     def stop(self, stopped: Callable[[], None]) -> None:
-        """Close the port, and call ``stopped``."""
+        """Close the port, deregister the server's own instance, and call ``stopped``."""
         self._listener.close()
+        if self._registration is None:
+            self._close(stopped)
+        else:
+            self._registration.stop(lambda: self._close(stopped))
+
+    def _close(self, stopped: Callable[[], None]) -> None:
         self._server.stop()
         for contexts in self._tls:
             contexts.close()
@@ -137,6 +154,13 @@ class EurekaProcess:
             f"<h2>Peers: {len(peers)}</h2>{_table(('URL', 'State'), peers)}"
         )
         return Response(200, page.encode(), "text/html; charset=utf-8")
+
+
+def _own_address(config: EurekaConfig) -> str:
+    """Return the address at which clients reach the server."""
+    if config.address not in ("", "0.0.0.0", "::"):
+        return config.address
+    return syscalls.default_source_address() or LOCALHOST
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

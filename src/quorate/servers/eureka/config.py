@@ -20,18 +20,20 @@ from quorate.common.security.tls_settings import (
 from quorate.common.settings import IgnoredSettings, Setting
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import ConfigError
+from quorate.servers.eureka.self_registration import OwnInstance
 from quorate.servers.eureka.settings import EurekaSettings, Peer, peer_of
 from quorate.servers.eureka.spring import Properties, canonical
-from quorate.servers.eureka.timings import CACHE_INTERVAL, TEST_CACHE_INTERVAL
+from quorate.servers.eureka.timings import CACHE_INTERVAL, LEASE_DURATION, RENEWAL_INTERVAL, TEST_CACHE_INTERVAL
 
 PORT: Final = 8761
 ADDRESS: Final = "server.address"
 SAFEGUARDS: Final = "quorate.safeguards"
+REGISTERS: Final = "eureka.client.register-with-eureka"
 ZONE: Final = "eureka.client.service-url."
 _BOOLEANS: Final = dict.fromkeys(("true", "on", "yes", "1"), True) | dict.fromkeys(("false", "off", "no", "0"), False)
 _CLIENT_AUTH: Final = {"none": NONE, "want": OPTIONAL, "need": REQUIRED}
 _HARMLESS: Final = {canonical("spring.application.name")}
-"""The properties that describe what the server does anyway."""
+"""The properties that get no warning if they have no effect."""
 _UNREAD: Final = "the settings of this source cannot be read"
 
 
@@ -50,6 +52,8 @@ class EurekaConfig(NamedTuple):
     peers: Sequence[Peer]
     peer_tls: TlsSettings
     settings: EurekaSettings
+    own_instance: OwnInstance | None
+    """The instance as which the server lists itself, if it does."""
     effective: Sequence[Setting]
     """The properties that have an effect, without placeholders. They give the same configuration again."""
     warnings: Sequence[str]
@@ -67,7 +71,10 @@ def build(properties: Properties, locate: Callable[[str], str], strict: bool = F
         ConfigError: A value is invalid, or a property is not safe to ignore.
     """
     values, ignored = _Values(properties, locate), IgnoredSettings(strict)
-    port, host_name = values.number("server.port", PORT, 1, 65535), values.host_name()
+    port, host_name = (
+        values.number("server.port", PORT, 1, 65535),
+        values.name("eureka.instance.hostname") or "localhost",
+    )
     listed = _peers(values)
     peers = [peer for peer in listed if (peer.host, peer.port) != (host_name.lower(), port)]
     context_path = values.text("server.servlet.context-path").strip("/")
@@ -81,14 +88,13 @@ def build(properties: Properties, locate: Callable[[str], str], strict: bool = F
         list(dict.fromkeys(peers)),
         _peer_tls(values),
         _settings(values),
+        # Without a service URL, Spring Cloud's server registers at localhost:8761, which may not be this server.
+        _own_instance(values) if values.boolean(REGISTERS, True) and (listed or port == PORT) else None,
         list(values.effective.values()),
         ignored.warnings,
     )
     for setting in dict.fromkeys(properties.unread):
         ignored.add(setting, f"no effect: {_UNREAD}; put them into this file")
-    registers = properties.get("eureka.client.register-with-eureka")
-    if registers is not None and _BOOLEANS.get(registers.value.lower()) is not False:
-        ignored.add(registers, "no effect: the server does not list itself as an instance")
     for setting in properties.unused():
         key = canonical(setting.key)
         if key.startswith("springsecurityoauth2"):
@@ -126,11 +132,14 @@ class _Values:
         found = self.get(key)
         return default if found is None else found.value
 
-    def host_name(self) -> str:
-        # The value often has a placeholder that only Spring Cloud can fill, and the server can do without it.
+    def name(self, key: str) -> str:
+        """Return a name of the server, or an empty string.
+
+        The value often has a placeholder that only Spring Cloud can fill, and the server can do without it.
+        """
         with suppress(ConfigError):
-            return self.text("eureka.instance.hostname", "localhost")
-        return "localhost"
+            return self.text(key)
+        return ""
 
     def boolean(self, key: str, default: bool) -> bool:
         if (found := self.get(key)) is None:
@@ -187,6 +196,22 @@ def _settings(values: _Values) -> EurekaSettings:
         values.fraction("eureka.server.renewal-percent-threshold", default.renewal_threshold),
         duration("expected-client-renewal-interval-seconds", default.expected_renewal_interval, SECOND),
         values.boolean("eureka.client.fetch-registry", default.fetches_registry),
+    )
+
+
+def _own_instance(values: _Values) -> OwnInstance:
+    def seconds(key: str, usual: int) -> int:
+        return values.number(f"eureka.instance.{key}", usual // SECOND, 1, (1 << 31) - 1)
+
+    return OwnInstance(
+        values.name("spring.application.name"),
+        values.name("eureka.instance.appname"),
+        values.name("eureka.instance.instance-id"),
+        values.name("eureka.instance.hostname"),
+        values.name("eureka.instance.ip-address"),
+        values.boolean("eureka.instance.prefer-ip-address", False),
+        seconds("lease-renewal-interval-in-seconds", RENEWAL_INTERVAL),
+        seconds("lease-expiration-duration-in-seconds", LEASE_DURATION),
     )
 
 

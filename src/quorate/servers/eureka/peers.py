@@ -67,6 +67,11 @@ class Peers:
         nodes = self._nodes.values()
         return any(node.fetching for node in nodes) and not any(node.has_copied for node in nodes)
 
+    @property
+    def replicating(self) -> bool:
+        """Whether a reachable peer may not have received all operations yet."""
+        return any(node.replicating for node in self._nodes.values())
+
     def errors(self) -> dict[Peer, str]:
         """Return the error of the last request to each other server. It is empty after a success."""
         return {peer: node.error for peer, node in self._nodes.items() if not node.stopped}
@@ -140,6 +145,10 @@ class _PeerNode:
         if not self.stopped:
             self._queue.add(id_, action)
             self._schedule()
+
+    @property
+    def replicating(self) -> bool:
+        return not (self.stopped or self.error) and (self._in_flight or bool(self._queue))
 
     def _schedule(self) -> None:
         # After an error, even an empty batch is sent, to notice when the peer is back.

@@ -33,3 +33,5 @@ TASK_RETENTION: Final = 30 * SECOND  # Eureka's maxTimeForReplication.
 START_POLL_INTERVAL: Final = 10 * MILLISECOND  # Far below the time that a process needs to start.
 PROBE_INTERVAL: Final = 5 * SECOND  # Eureka sends no probes. This is a sixth of its heartbeat interval.
 """The interval of the empty batches to a peer for which no operation waits."""
+DEREGISTRATION_TIMEOUT: Final = 1 * SECOND  # Many batches long, and a fifth of the time that a server has to stop.
+"""The time for which a server that stops waits until its peers have removed its own instance."""

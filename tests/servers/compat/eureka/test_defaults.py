@@ -1,16 +1,18 @@
-"""Spring Cloud's server and Quorate's evict the same instances when neither has a setting for that.
+"""Spring Cloud's server and Quorate's evict the same instances, and list themselves, unless a setting says otherwise.
 
-The rules count in minutes, so all cases run at the same time, each on a server of its own.
+The rules of eviction count in minutes, so all cases run at the same time, each on a server of its own.
 """
 
 import contextlib
 import time
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 from tests.servers.compat.eureka.test_peers import register, send
 from tests.support.eureka import Eureka, why_no_eureka
+from tests.support.limits import TIMEOUT_S
+from tests.support.processes import free_ports, wait_until
 
 pytestmark = [pytest.mark.soak, pytest.mark.skipif(bool(why_no_eureka()), reason=why_no_eureka())]
 
@@ -71,3 +73,33 @@ def test_both_keep_and_evict_the_same_instances(tmp_path: Path) -> None:
     assert ours == theirs
     assert [len(found) for found in ours.values()] == [20, 1, 8]
     assert {found["alive-0"] for found in ours.values()} == {"OUT_OF_SERVICE"}
+
+
+def own_instance(folder: Path, port: int, settings: list[str], *, original: bool) -> dict[str, Any]:
+    """Return the instance as which a server lists itself, without its times."""
+    zone = f"--eureka.client.service-url.defaultZone=http://127.0.0.1:{port}/eureka/"
+    prompt = "--eureka.client.initial-instance-info-replication-interval-seconds=1"
+    with Eureka(folder, [zone, prompt, *settings], port, original=original, registers=True) as server:
+        wait_until(
+            lambda: send(server.address, "GET", "apps")["applications"]["application"], TIMEOUT_S, "it is listed"
+        )
+        (app,) = send(server.address, "GET", "apps")["applications"]["application"]
+    (found,) = app["instance"]
+    found |= found.pop("leaseInfo")
+    # The ID begins with the machine's name, which Quorate does not look up.
+    found["instanceId"] = found["instanceId"].partition(":")[2]
+    return {name: value for name, value in found.items() if not name.endswith("Timestamp")}
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        ["--eureka.instance.prefer-ip-address=true", "--eureka.instance.ip-address=10.0.0.1"],
+        ["--spring.application.name=hub", "--eureka.instance.hostname=peer1", "--eureka.instance.ip-address=10.0.0.1"],
+    ],
+)
+def test_both_list_themselves_alike(tmp_path: Path, settings: list[str]) -> None:
+    (port,) = free_ports(1)
+    theirs, ours = (own_instance(tmp_path, port, settings, original=original) for original in (True, False))
+    assert (theirs.pop("isCoordinatingDiscoveryServer"), ours.pop("isCoordinatingDiscoveryServer")) == ("true", "false")
+    assert ours == theirs

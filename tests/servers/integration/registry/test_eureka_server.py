@@ -42,9 +42,9 @@ def send(url: str, method: str = "GET", body: object = None, login: str = "", ca
             return error.code
 
 
-def listed(url: str, **options: Any) -> list[str]:
+def listed(url: str, name: str = "WEB", **options: Any) -> list[str]:
     apps = send(f"{url}apps", **options)["applications"]["application"]
-    return [one["instanceId"] for app in apps for one in app["instance"]]
+    return sorted(one["instanceId"] for app in apps if app["name"] == name for one in app["instance"])
 
 
 def test_last_server_stays_writable_and_a_restarted_one_copies_it(tmp_path: Path) -> None:
@@ -65,6 +65,26 @@ def test_last_server_stays_writable_and_a_restarted_one_copies_it(tmp_path: Path
         wait_until(lambda: main(["status", first.address]) == 1, TIMEOUT_S, "the status shows the missing peer")
         with server(ports[1]):
             assert listed(urls[1]) == ["new"]
+
+
+def test_servers_list_themselves_until_they_stop(tmp_path: Path) -> None:
+    ports = sorted(free_ports(2), key=str)
+    urls = [f"http://127.0.0.1:{port}/eureka/" for port in ports]
+    ids = [f"127.0.0.1:registry:{port}" for port in ports]
+    (tmp_path / "application.yml").write_text(
+        f"eureka.client.serviceUrl.defaultZone: {','.join(urls)}\nspring.application.name: registry\n"
+        "eureka.instance.lease-renewal-interval-in-seconds: 1\n"
+    )
+
+    def wait_for(expected: list[str], what: str) -> None:
+        wait_until(lambda: listed(urls[0], "REGISTRY") == expected, TIMEOUT_S, what)
+
+    with Eureka(tmp_path, port=ports[0], original=False, defaults=True, registers=True):
+        with Eureka(tmp_path, port=ports[1], original=False, registers=True):
+            wait_for(ids, "the second server is replicated")
+            assert send(f"{urls[0]}apps/REGISTRY/{ids[0]}", "DELETE") == 200
+            wait_for(ids, "a heartbeat has registered the first server again")
+        wait_for(ids[:1], "the second server has deregistered")
 
 
 def test_only_a_browser_needs_a_known_host_name(tmp_path: Path) -> None:
@@ -133,6 +153,7 @@ def test_compose_file_starts_the_servers_that_a_project_builds(tmp_path: Path) -
         print(file=run.stdin, flush=True)
         run.stdout.readline()
         assert listed(one) == listed(two) == []
+        assert [id_.rpartition(":")[2] for id_ in listed(one, "UNKNOWN")] == ["1111"], "only the project's server"
 
 
 @pytest.mark.parametrize(

@@ -104,6 +104,23 @@ def test_properties_select_the_settings(text: str, expected: EurekaSettings) -> 
     assert load(text).settings == expected
 
 
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", ("UNKNOWN", "10.0.0.1:8761", "10.0.0.1")),
+        ("spring.application.name: hub\neureka.instance.hostname: peer1", ("HUB", "10.0.0.1:hub:8761", "peer1")),
+        ("eureka.instance: {appname: a, instance-id: i, hostname: h, prefer-ip-address: true}", ("A", "i", "10.0.0.1")),
+        ("eureka.instance.instance-id: ${random.value}", ("UNKNOWN", "10.0.0.1:8761", "10.0.0.1")),
+        ("eureka.client.register-with-eureka: false", None),
+        ("server.port: 8762", None),
+    ],
+)
+def test_properties_describe_the_servers_own_instance(text: str, expected: tuple[str, str, str] | None) -> None:
+    own = load(text).own_instance
+    fields = None if own is None else own.fields("10.0.0.1", 8761, "", secure=False)
+    assert (fields and (fields["app"], fields["instanceId"], fields["hostName"])) == expected
+
+
 def test_setting_without_effect_gets_a_warning() -> None:
     text = "eureka:\n  client.register-with-eureka: false\n  server.peer-node-read-timeout-ms: 1"
     assert load(text, [], {"EUREKA_SERVER_TYPO": "1", "HOME": "/"}).warnings == [

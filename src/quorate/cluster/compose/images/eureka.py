@@ -67,6 +67,7 @@ class Eureka(Server):
         files = container.files
         stems = [f"{_CLASSPATH}/bootstrap", f"{_CLASSPATH}/application", "application", "config/application"]
         paths = [files.absolute(stem + extension) for stem in stems for extension in EXTENSIONS]
+        self._has_resources = any(path.startswith(_CLASSPATH) and files.is_file(path) for path in paths)
         arguments = start.arguments
         if start.program != "java":
             # The image's own script passes this variable to Java.
@@ -81,6 +82,9 @@ class Eureka(Server):
         config = configuration.build(self._properties, lambda resource: home.copy(resource_path(resource, _CLASSPATH)))
         container.notices += [warning.removeprefix(f"{_CLASSPATH}/") for warning in config.warnings]
         settings = {configuration.SAFEGUARDS: str(home.stage.safeguards).lower()}
+        if not self._has_resources:
+            # The application's name is in the image's jar, which cannot be read.
+            settings[configuration.REGISTERS] = "false"
         settings |= {setting.key: setting.value for setting in config.effective}
         for key in [key for key in settings if key.startswith(configuration.ZONE)]:
             settings[key] = ",".join(url for url in settings[key].split(",") if self._may_contact(url, config))
