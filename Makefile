@@ -44,7 +44,7 @@ COMPILED_SLICE := not slow or test_log_recovery or test_deletions or test_metric
 # The modules of the standard library whose contents differ on macOS.
 SYSTEM_MODULES := ctypes|errno|fcntl|mmap|os|resource|select|selectors|signal|socket|stat|sys|termios|time
 RECORDED_TESTS := $(call folders,compat integration)
-RECIPES := tests/explore/integration/test_recipes.py
+RECIPES := $(addprefix tests/explore/integration/,test_recipes.py test_corpus.py)
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.
@@ -130,7 +130,7 @@ test-compiled:
 		$(or $(ARGS),-k "$(COMPILED_SLICE)" $(COMPILED_TESTS))
 
 test-compat:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and compat" --ignore $(RECIPES) \
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and compat" $(RECIPES:%=--ignore %) \
 		$(call folders,compat integration))
 
 # These tests share no servers, so they need not stay in one worker. Each of them waits for about half of its time.

@@ -1,13 +1,13 @@
 """Measure whole searches of buggy applications, with the default settings of ``quorate explore``.
 
-    python -m benchmarks.explore [NAME …] [--rounds N] [--baseline DIR | --seccomp] [--corpus DIR]
+    python -m benchmarks.explore [NAME …] [--rounds N] [--baseline DIR | --seccomp]
 
 The baseline is another checkout, which runs with this Python and searches this checkout's applications. Both run
 interpreted, and take turns to go first. A search that misses one of the known bugs ends the benchmark. With
 --seccomp, this checkout runs where namespaces are forbidden, and its baseline is itself with namespaces.
 
 Miniflux, with its own API tests as the traffic, is searched only if it is named. Its build needs Go. So are
-polling_worker and spring_shop, which are in the corpus of applications with known bugs. Build spring_shop there first.
+polling_worker and spring_shop, which are in tests/explore/corpus. Build spring_shop there first.
 It needs MySQL's server and its client.
 """
 
@@ -36,7 +36,6 @@ class Application(NamedTuple):
 
     scenario: str
     damaged: tuple[str, ...]
-    is_in_corpus: bool = False
 
 
 class Side(NamedTuple):
@@ -57,11 +56,10 @@ APPLICATIONS = {
     "django": Application("benchmarks/scenarios/django_store.toml", ("store_stock", "auth_user")),
     "write_skew": Application("benchmarks/scenarios/write_skew.toml", ("doctors",)),
     "miniflux": Application("benchmarks/scenarios/miniflux/explore.toml", ("(categories)", "(users)", "(feeds)")),
-    "polling_worker": Application("timers/polling_worker.toml", ("jobs",), is_in_corpus=True),
+    "polling_worker": Application("tests/explore/corpus/polling_worker.toml", ("jobs",)),
     "spring_shop": Application(
-        "spring_shop/explore.toml",
+        "tests/explore/corpus/spring_shop/explore.toml",
         ("t_user", "coupon:issued:1", "product::1", "t_product", "t_order"),
-        is_in_corpus=True,
     ),
 }
 
@@ -134,13 +132,10 @@ def main() -> None:
     comparison = parser.add_mutually_exclusive_group().add_argument
     comparison("--baseline", type=Path, metavar="DIR", help="another checkout of Quorate to compare with")
     comparison("--seccomp", action="store_true", help="compare the seccomp filter with namespaces")
-    parser.add_argument("--corpus", type=Path, metavar="DIR", help="a writable copy of the corpus")
     arguments = parser.parse_args()
     for name in arguments.names:
         if name not in APPLICATIONS:
             parser.error(f"unknown application {name}: expected any of {', '.join(APPLICATIONS)}")
-        if APPLICATIONS[name].is_in_corpus and not arguments.corpus:
-            parser.error(f"{name} needs --corpus")
     sides = [Side(ROOT), Side(arguments.baseline.resolve())] if arguments.baseline else [Side(ROOT)]
     if arguments.seccomp:
         sides = [Side(ROOT, systems.WITHOUT_NAMESPACES), Side(ROOT, systems.PLAIN_USER)]
@@ -153,10 +148,7 @@ def main() -> None:
         subprocess.run([ROOT / "benchmarks/scenarios/miniflux/build.sh"], check=True)
     syscalls.adopt_orphans()
     for name in arguments.names or DEFAULTS:
-        application = APPLICATIONS[name]
-        if application.is_in_corpus:
-            application = application._replace(scenario=str(arguments.corpus.resolve() / application.scenario))
-        _measure(name, application, sides, arguments.rounds)
+        _measure(name, APPLICATIONS[name], sides, arguments.rounds)
 
 
 if __name__ == "__main__":

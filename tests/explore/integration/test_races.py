@@ -13,13 +13,6 @@ ONE_COPY = QUICK + "one_copy = true"
 PAUSED_WRITE = replay(PAUSE, "redis SET count", competitor="go")
 
 
-def test_a_single_threaded_server_does_not_hide_a_race(tmp_path: Path) -> None:
-    output = explore(http_server(tmp_path, "count"), 1, PAUSED_WRITE)
-    assert "is 1, expected 2" in output
-    assert "second web -> redis" in output
-    assert "gets status 200" in output
-
-
 def test_a_second_copy_that_cannot_start_is_explained(tmp_path: Path) -> None:
     scenario = write(tmp_path, "mkdir lock && @ serve_http count $PORT", "@ post", QUICK)
     output = explore(scenario, 3, "--jobs=1")
@@ -30,7 +23,10 @@ def test_a_second_copy_that_cannot_start_is_explained(tmp_path: Path) -> None:
 
 def test_each_copy_has_its_own_scratch_folder(tmp_path: Path) -> None:
     scenario = write(tmp_path, "mkdir ${SCRATCH:?}/lock && @ serve_http count $PORT", "@ post", QUICK)
-    assert "is 1, expected 2" in explore(scenario, 1, PAUSED_WRITE)
+    output = explore(scenario, 1, PAUSED_WRITE)
+    assert "is 1, expected 2" in output
+    assert "second web -> redis" in output
+    assert "gets status 200" in output
 
 
 def test_the_requests_of_one_copy_race_on_a_shared_connection(tmp_path: Path) -> None:

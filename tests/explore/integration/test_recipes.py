@@ -3,14 +3,13 @@
 import re
 import shutil
 import textwrap
-import tomllib
 from collections.abc import Collection
 from pathlib import Path
 
 import pytest
+from tests.explore.support.corpus import require_tools
 from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
 from tests.support import snippets
-from tests.support.databases import why_no_postgres
 from tests.support.processes import ROOT
 
 from quorate.explore.explain.advice import ADVICE
@@ -27,6 +26,8 @@ SLOW_BUGS = (
 )
 SLOW_FIXES = (*SLOW_BUGS, "guide_outbox")
 """The searches that only ``make soak`` runs. CI has a quicker one with the same mechanisms."""
+LIKE_CORPUS = ("sql_check_then_act", "sql_stale_row_saved", "sql_two_schedulers")
+"""The bugs that only ``make soak`` searches, because ``test_corpus`` replays one of the same kind."""
 NO_RACES = "races = false\n"
 SCENARIOS = sorted(RECIPES.glob("*.toml"))
 
@@ -38,25 +39,13 @@ def each_recipe(slow: Collection[str]) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("scenario", cases)
 
 
-def require_tools(scenario: Path) -> None:
-    text = scenario.read_text()
-    keys = tomllib.loads(text)
-    missing = [tool for tool in ("psql", "curl", "kcat", "redis-cli") if tool in text and not shutil.which(tool)]
-    if keys.get("later", True) and not shutil.which("cc"):
-        missing.append("a C compiler")
-    if "postgres" in keys["services"] and why_no_postgres():
-        missing.append("PostgreSQL")
-    if missing:
-        pytest.skip(f"needs {', '.join(missing)}: scripts/deps/install compat")
-
-
 def search_fix(scenario: Path) -> None:
     require_tools(scenario)
     assert "incomplete" not in explore(scenario, 0, "--jobs=1", FIXED="1")
 
 
 @pytest.mark.compat
-@each_recipe(SLOW_BUGS)
+@each_recipe((*SLOW_BUGS, *LIKE_CORPUS))
 def test_a_bug_has_its_anomaly_its_rank_and_its_line(scenario: Path) -> None:
     require_tools(scenario)
     assert findings_of(scenario, "--jobs=1", FIXED="0") == EXPECTED[scenario.stem]

@@ -8,11 +8,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.explore.support.corpus import CORPUS, copy_of
 from tests.explore.support.scenarios import EXPECTED_FINDINGS, doubts_of, findings_of
 from tests.support.databases import MariaDB
 from tests.support.processes import PACKAGES, ROOT
 
-CORPUS = ROOT.parent / "shared/corpus"
 PROGRAMS = {("corpus", name): CORPUS for name in EXPECTED_FINDINGS["corpus"]}
 PROGRAMS |= {("recipes", name): ROOT / "examples/recipes" for name in EXPECTED_FINDINGS["recipes"] if "/" in name}
 
@@ -31,13 +31,9 @@ def mysql_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize(("group", "name"), PROGRAMS)
 def test_the_findings_are_those_of_the_table(tmp_path: Path, group: str, name: str) -> None:
-    if not PROGRAMS[group, name].exists():
-        pytest.skip("needs the corpus in ../shared")
-    shutil.copytree(PROGRAMS[group, name], tmp_path / "programs", copy_function=shutil.copyfile)
-    subprocess.run(["chmod", "-R", "u+w", tmp_path], check=True)
-    scenario = tmp_path / "programs" / f"{name}.toml"
+    scenario = copy_of(name, tmp_path, PROGRAMS[group, name])
     packages = PACKAGES
-    if name.startswith("caches/"):
+    if name == "cacheops_slow_reader":
         packages = str(tmp_path / "site-packages")
         install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", packages]
         subprocess.run([*install, "django-cacheops==7.2", "funcy==2.1"], check=True)
