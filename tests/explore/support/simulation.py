@@ -1,18 +1,22 @@
 """A simulated application, on which the real search runs in virtual time.
 
-The simulation replaces only processes and servers. Its apps are coroutines, and its one server holds keys, which the
-search sees as Redis keys. Each request passes through the search's own ``Traffic``, which injects the faults.
+The simulation replaces only processes and servers. Its apps are coroutines. The search sees their keys as Redis keys,
+and their tables as those of PostgreSQL. Each request passes through the search's own ``Traffic``, which injects the
+faults.
 """
 
 import asyncio
+import json
 import math
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from tests.explore.support.sql_server import Row, SqlConnection, SqlError, SqlServer
 from tests.explore.support.virtual_time import run_virtually
 
 from quorate.explore import scenario
@@ -20,7 +24,7 @@ from quorate.explore.application.idle import IdleClock, now
 from quorate.explore.application.interface import Application, Copy, Snapshot
 from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.sessions import ClientSessions
-from quorate.explore.application.traffic import Injection, Locate, Tap, Traffic
+from quorate.explore.application.traffic import PAUSE, PAUSE_COMMIT, Injection, Locate, Tap, Trace, Traffic
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.common.data import DataEntry, EntryKind
 from quorate.explore.common.footprints import Catalog
@@ -39,6 +43,20 @@ EPOCH: Final = 1_800_000_000
 """The Unix time at which a simulation begins."""
 
 Code = Callable[["SimulatedProcess"], Coroutine[None, None, None]]
+Sql = Callable[[str], Awaitable[Sequence[Row]]]
+"""Sends a statement, and returns its rows. Raises SqlError, or ConnectionError if the search makes it fail."""
+
+
+class RejectionError(Exception):
+    """Makes a route respond with status 409."""
+
+
+class Ending(NamedTuple):
+    """The result of a run."""
+
+    statuses: Sequence[tuple[str, int]]
+    """The route and the status of each request."""
+    data: Sequence[DataEntry]
 
 
 class Program(NamedTuple):
@@ -96,38 +114,45 @@ class SimulatedClocks:
 
 
 class SimulatedServers:
-    """The keys of one application."""
+    """The keys and tables of one application. ``on_read`` gets all data that the search reads."""
 
     upstream_databases = ()
     can_rewind = True
 
-    def __init__(self, clocks: SimulatedClocks) -> None:
+    def __init__(self, clocks: SimulatedClocks, schema: str, on_read: Callable[[list[DataEntry]], None]) -> None:
         self.clocks = clocks
+        self.sql = SqlServer(schema)
+        self._on_read = on_read
         self.keys: dict[str, str] = {}
         self.clock_shift = 0
 
     async def catalog(self) -> Catalog:
-        return Catalog()
+        return self.sql.catalog()
 
     async def read(self) -> list[DataEntry]:
-        return [DataEntry(EntryKind.KEY, key, {"value": value}) for key, value in sorted(self.keys.items())]
+        data = [DataEntry(EntryKind.KEY, key, {"value": value}) for key, value in sorted(self.keys.items())]
+        data += self.sql.entries()
+        self._on_read(data)
+        return data
 
     async def save(self) -> Snapshot:
-        return Snapshot({"redis": {key: value.encode() for key, value in self.keys.items()}}, {})
+        return _snapshot(self.keys, self.sql)
 
     def relocated(self, snapshot: Snapshot) -> Snapshot:
         return snapshot
 
     async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None:
         self.keys = {key: value.decode() for key, value in snapshot.stores["redis"].items()}
+        rows = [(name.split()[0], json.loads(row)) for name, row in snapshot.stores.get("postgres", {}).items()]
+        self.sql.rows = {(table, row[0]): tuple(row) for table, row in rows}
         self.clock_shift = 0
         self.clocks.shifts = dict.fromkeys(self.clocks.shifts, 0.0)
 
     @asynccontextmanager
     async def rewinding(self, spared_tables: Collection[str]) -> AsyncIterator[None]:
-        saved = dict(self.keys)
+        saved = dict(self.keys), dict(self.sql.rows)
         yield
-        self.keys = saved
+        self.keys, self.sql.rows = saved
 
     async def pass_time(self, seconds: int) -> None:
         self.clock_shift += seconds
@@ -146,6 +171,11 @@ class SimulatedServers:
 
     async def skip_earlier_runs(self, sessions: ClientSessions) -> None:
         """There are no consumers."""
+
+
+def _snapshot(keys: Mapping[str, str], sql: SqlServer) -> Snapshot:
+    rows = {f"{table} {id_}": json.dumps(row).encode() for (table, id_), row in sql.rows.items()}
+    return Snapshot({"redis": {key: value.encode() for key, value in keys.items()}, "postgres": rows}, {})
 
 
 class SimulatedProcess:
@@ -202,6 +232,18 @@ class SimulatedProcess:
         """Delete a key, and return the value that it had."""
         return await self._request("GETDEL", [key], lambda keys: keys.pop(key, None))
 
+    async def sql(self, statement: str) -> Sequence[Row]:
+        """Send a statement in autocommit mode."""
+        with closing(SqlConnection(self._servers.sql)) as connection:
+            return await self._query(connection, statement)
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[Sql]:
+        with closing(SqlConnection(self._servers.sql)) as connection:
+            await self._query(connection, "BEGIN")
+            yield partial(self._query, connection)
+            await self._query(connection, "COMMIT")
+
     def time(self) -> float:
         if not self.follows_clock():
             return EPOCH + now()
@@ -248,6 +290,27 @@ class SimulatedProcess:
             traffic.abandon(call)
         await self._is_thawed.wait()
         return value
+
+    async def _query(self, connection: SqlConnection, statement: str) -> Sequence[Row]:
+        await self._is_thawed.wait()
+        traffic, request = self._tap.traffic, connection.request(statement)
+        call = self._tap.call("postgres", request)
+        injection = traffic.before(call)
+
+        async def before_commit(has_rows: bool) -> None:
+            if injection is PAUSE_COMMIT and traffic.executed(call, has_rows=has_rows):
+                await self._travel(PAUSE)
+
+        try:
+            await self._travel(None if injection is PAUSE_COMMIT else injection)
+            reply, outcome = await connection.execute(statement, request, before_commit)
+            await self._travel(traffic.after(call, outcome))
+        finally:
+            traffic.abandon(call)
+        await self._is_thawed.wait()
+        if reply.error:
+            raise SqlError(reply.error)
+        return reply.rows
 
     async def _travel(self, injection: Injection | None) -> None:
         if injection and injection.failure:
@@ -324,12 +387,20 @@ class SimulatedProcess:
         return {"shift": str(seconds), "speed": str(speed)} if self.follows_clock() else {}
 
 
+def status_after(error: BaseException | None) -> int:
+    """Return the status of a route whose handler has raised this error."""
+    if error is None:
+        return 200
+    return 409 if isinstance(error, RejectionError) else 500
+
+
 class _Client:
-    """A request to a route. Its status is 502 if the process is killed, and 500 if the handler raises an error."""
+    """A request to a route. Its status is 502 if the process is killed."""
 
     output = ""
 
     def __init__(self, route: str, handler: asyncio.Task[None]) -> None:
+        self.route = route
         self.status: int | None = None
         self.is_open = True
         self.exchanges = [WebExchange("POST", f"/{route}".encode())]
@@ -339,8 +410,8 @@ class _Client:
         self.is_open = False
         if not handler.cancelled() and self.status is None:
             error = handler.exception()
-            assert error is None or isinstance(error, ConnectionError), error
-            self.exchanges[0].status = 500 if error else 200
+            assert error is None or isinstance(error, ConnectionError | SqlError | RejectionError), error
+            self.exchanges[0].status = status_after(error)
         self.status = int(self.exchanges[0].status != 200)
 
     def disconnect(self) -> None:
@@ -359,18 +430,24 @@ class SimulatedApplication:
 
     def __init__(self, described: Scenario, simulation: "Simulation", *, real_restarts: bool) -> None:
         self.can_move_clocks = bool(described.later)
-        self.servers = SimulatedServers(SimulatedClocks(simulation.programs))
+        self.servers = SimulatedServers(SimulatedClocks(simulation.programs), simulation.schema, self._note_ending)
         self.clocks = None if real_restarts else self.servers.clocks
         self.traffic = Traffic(IdleClock(), MessageStore(), self._has_open_request)
         self.first_copies: dict[str, Copy] = {}
         self.second_copies: dict[str, Copy] = {}
         self.processes: dict[Tap, SimulatedProcess] = {}
         self._clients: list[_Client] = []
+        self._requests: list[tuple[Trace, _Client]] = []
+        self._endings = simulation.endings
         for copies, prefix in (self.first_copies, ""), (self.second_copies, "second "):
             for app in described.apps:
                 tap = Tap(self.traffic, app.name, prefix + app.name, is_web_app=app.is_web_app)
                 self.processes[tap] = SimulatedProcess(app, tap, self.servers, simulation)
                 copies[app.name] = Copy(self.processes[tap], tap)
+
+    def _note_ending(self, data: list[DataEntry]) -> None:
+        self._requests = [(run, client) for run, client in self._requests if run is self.traffic.run]
+        self._endings.append(Ending([(client.route, client.exchanges[0].status) for _, client in self._requests], data))
 
     def _has_open_request(self) -> bool:
         self._clients = [client for client in self._clients if client.is_open]
@@ -386,6 +463,7 @@ class SimulatedApplication:
         route = action.target.decode().removeprefix("/") if isinstance(action, WebRequest) else action
         copies = self.second_copies if entrance and self.second_copies["web"].is_running else self.first_copies
         self._clients.append(_Client(route, self.processes[copies["web"].tap].handle(route)))
+        self._requests.append((self.traffic.run, self._clients[-1]))
         return self._clients[-1]
 
     def execute(self, command: str, *, on_machine: bool = False) -> _Client:
@@ -425,6 +503,10 @@ class Simulation:
     keys: str = ""
     """Further lines of the scenario."""
     is_recorded: bool = False
+    schema: str = ""
+    """The SQL that creates the tables and their first rows. See ``sql_server``."""
+    endings: list[Ending] = field(default_factory=list)
+    """The results of all runs whose data the search has read."""
     starts: Counter[str] = field(default_factory=Counter)
     """How often the search has started each app."""
     deployments: int = 0
@@ -443,6 +525,7 @@ class Simulation:
             finally:
                 for process in application.processes.values():
                     await process.stop()
+                application.servers.sql.close()
 
         recording = self._recording() if self.is_recorded else None
         settings = RunnerSettings(real_restarts=real_restarts)
@@ -452,7 +535,7 @@ class Simulation:
         return search.result
 
     def _scenario(self, folder: Path) -> Scenario:
-        lines = ["services = ['redis']", self.keys]
+        lines = ["services = ['postgres']" if self.schema else "services = ['redis']", self.keys]
         lines += [f"apps.{name} = '{'$PORT' if app.routes else name}'" for name, app in self.programs.items()]
         if not self.is_recorded:
             lines += [f"actions.{route} = '{route}'" for route in self.programs["web"].routes]
@@ -461,8 +544,10 @@ class Simulation:
 
     def _recording(self) -> RecordedTraffic:
         kinds = []
+        with closing(SqlServer(self.schema)) as sql:
+            seed = _snapshot({}, sql)
         for number, route in enumerate(self.programs["web"].routes, 1):
             request = WebRequest("web", "POST", f"/{route}".encode(), (), b"")
-            sample = Sample(number, request, 200, Snapshot({"redis": {}}, {}), (), {})
+            sample = Sample(number, request, 200, seed, (), {})
             kinds.append(RequestKind(f"POST /{route}", [sample], frozenset(), frozenset(), True, ()))
         return RecordedTraffic(len(kinds), kinds, (), {}, (), (), Catalog().digest)

@@ -187,7 +187,6 @@ class TrafficCases:
 
     def limits(self) -> Iterator[str]:
         yield from self._traffic.limits
-        yield tr("Races after the first round of a loop of three or more rounds.")
         if self._scenario.skip:
             yield tr("The requests that the scenario skips: {routes}.", routes=", ".join(self._scenario.skip))
         if self._idle_routes:

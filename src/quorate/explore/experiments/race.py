@@ -2,10 +2,11 @@
 
 One such preemption exposes most concurrency bugs (Musuvathi and Qadeer, "Iterative Context Bounding", 2007). A pause is
 planned only where it can change the result: the competitor must conflict both with something before the pause and with
-something after it.
+something after it. A competitor that has seen one of the request's writes may run code that no recording covers, so
+it then counts as conflicting with everything up to the request's last write.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from quorate.explore.application import traffic
@@ -97,13 +98,12 @@ def _pauses(
     """Yield one pause for each gap between an app's requests in which a competitor can change the result."""
     has_conflicted = workload.direct.conflicts_with(competitor)
     previous: Step | None = None
-    for step in workload.steps:
+    exposed = _exposed(workload.steps, competitor)
+    for index, step in enumerate(workload.steps):
         if step.point.app == app and step.footprint.conflicts_with(competitor) and _is_then_cached(step, workload):
             yield PAUSE_RESPONSE, step
-        conflicts = step.footprint.conflicts_with(competitor)
+        conflicts = step.footprint.conflicts_with(competitor) or (index in exposed and step.in_request)
         if step.point.app == app:
-            # Also pause after a conflicting write. A competitor that sees the write may run code that no recording
-            # covers.
             follows_write = bool(previous and previous.is_effect and previous.footprint.conflicts_with(competitor))
             # Requests of one process may share a connection, on which the competitor would wait behind the paused one.
             may_block = shares_process and step.point.traits.shares_connections
@@ -116,6 +116,26 @@ def _pauses(
                 yield PAUSE_COMMIT, step
             previous = step
         has_conflicted |= conflicts
+
+
+def published(steps: Sequence[Step]) -> list[Footprint]:
+    """Return for each step the data that it makes visible. That of a commit includes what its deletions cascade to."""
+    uncommitted: dict[tuple[str, str], Footprint] = {}
+    footprints = []
+    for step in steps:
+        connection = step.point.app, step.point.service
+        written = union([uncommitted.pop(connection, Footprint()), Footprint(writes=step.footprint.writes)])
+        footprints.append(written if step.is_effect else Footprint())
+        if not step.is_effect:
+            uncommitted[connection] = written
+    return footprints
+
+
+def _exposed(steps: Sequence[Step], competitor: Footprint) -> range:
+    """Return the indexes after the first effect that the competitor can see, up to the last effect of the request."""
+    seen = [index for index, data in enumerate(published(steps)) if data.conflicts_with(competitor)]
+    effects = [index for index, step in enumerate(steps) if step.is_effect and step.in_request]
+    return range(seen[0] + 1, effects[-1] + 1) if seen and effects else range(0)
 
 
 def _is_then_cached(step: Step, workload: Workload) -> bool:

@@ -1,30 +1,27 @@
 """Drops the races that must give the same result as a serial run or another race. This module does no I/O.
 
 Footprints name whole tables, so most of their conflicts are not real: the statements use different rows or columns. The
-two serial runs of a pair show which conflicts are real. If a statement returns the same result whether or not the other
-request ran first, that request does not affect it. This rule is applied only to SQL. It is not applied to a table that
-a request may change and then change back, because a serial run hides the intermediate state.
+two serial runs of a pair show which conflicts are real. A SQL query is independent of the other request if:
+
+- it returns the same result whether or not the other request ran first,
+- the other request changes its tables in a single commit, because a serial run hides any state between two, and
+- nothing before it conflicts with the other request, which could change its parameters or what that request does.
+
+``tests/explore/simulation/test_pruning.py`` compares the result with an exhaustive search.
 
 Prior art: Flanagan and Godefroid, "Dynamic Partial-Order Reduction for Model Checking Software" (2005).
 """
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from quorate.explore.application.workload import Step, Workload
 from quorate.explore.common.footprints import Footprint, union
 from quorate.explore.experiments.kill import KILL_AFTER, KILL_BEFORE
-from quorate.explore.experiments.race import PAUSE_COMMIT
+from quorate.explore.experiments.race import PAUSE_COMMIT, published
 from quorate.explore.experiments.sigterm import SIGTERM
 from quorate.explore.run.experiment import Experiment
-
-_LOOP_MIN: Final = 3
-"""A statement that is sent at least this often counts as a loop, and only its first occurrence is paused.
-
-Two occurrences are not enough, because they are often the debit and the credit of a transfer.
-"""
 
 
 class SerialRuns(NamedTuple):
@@ -33,31 +30,38 @@ class SerialRuns(NamedTuple):
     alone: Workload
     following: Sequence[Step]
 
+    @property
+    def footprint(self) -> Footprint:
+        """The data that the request uses in either order."""
+        return union([self.alone.footprint, *(step.footprint for step in self.following)])
+
 
 def dependent_steps(first: SerialRuns, second: SerialRuns) -> tuple[Workload, Workload]:
     """Return the workloads of a pair. Steps that cannot conflict get empty footprints, so they cause no races."""
-    unsettled = union([_rewritten(first.alone.steps), _rewritten(second.alone.steps)])
-    steps = [_without_unaffected(runs, unsettled) for runs in (first, second)]
-    # A new row matters only to a statement that reads or changes it.
-    contested = [union(step.footprint for step in own if not _only_publishes(step)) for own in steps]
+    steps = [_without_independent_reads(first, second), _without_independent_reads(second, first)]
+    # A new row matters only to a statement that reads or changes its table. That includes the request's own deletion,
+    # because the row may have blocked another insertion until then.
+    used = [union(step.footprint for step in own if not _only_publishes(step)) for own in steps]
     workloads = []
-    for runs, own, other in zip((first, second), steps, reversed(contested), strict=True):
+    for runs, own, own_used, other_used in zip((first, second), steps, used, reversed(used), strict=True):
+        contested = union([other_used, Footprint(writes=own_used.writes)])
         kept = []
         for step in own:
-            is_unseen = _only_publishes(step) and not step.footprint.conflicts_with(union([other, unsettled]))
+            is_unseen = _only_publishes(step) and not step.footprint.conflicts_with(contested)
             kept.append(_without_footprint(step) if is_unseen and _is_unaffected(step, runs) else step)
         workloads.append(runs.alone._replace(steps=kept))
     return workloads[0], workloads[1]
 
 
-def _without_unaffected(runs: SerialRuns, unsettled: Footprint) -> list[Step]:
-    steps: list[Step] = []
-    for step in runs.alone.steps:
-        # Keep a read that follows the request's own update. It returns the same in both serial runs, but the other
-        # request could still write between the update and the read.
-        own_updates = union(earlier.footprint for earlier in steps if not _only_publishes(earlier))
-        is_plain_read = not step.footprint.writes and not step.footprint.conflicts_with(union([unsettled, own_updates]))
-        steps.append(_without_footprint(step) if is_plain_read and _is_unaffected(step, runs) else step)
+def _without_independent_reads(runs: SerialRuns, other: SerialRuns) -> list[Step]:
+    steps, competitor, commits = list(runs.alone.steps), other.footprint, published(other.alone.steps)
+    for index, step in enumerate(steps):
+        if not step.footprint.conflicts_with(competitor):
+            continue
+        changes = sum(map(step.footprint.conflicts_with, commits))
+        if step.footprint.writes or changes > 1 or not _is_unaffected(step, runs):
+            break
+        steps[index] = _without_footprint(step)
     return steps
 
 
@@ -66,20 +70,6 @@ def _is_unaffected(step: Step, runs: SerialRuns) -> bool:
         other.digest for other in runs.following if (other.point, other.occurrence) == (step.point, step.occurrence)
     ]
     return step.digest is not None and results == [step.digest] and step.in_request and step.footprint.is_exact
-
-
-def _rewritten(steps: Sequence[Step]) -> Footprint:
-    """Return the tables whose rows a request may change and then change back, as it does with a lock or a status."""
-    committed: set[tuple[str, str]] = set()
-    deleted: set[tuple[str, str]] = set()
-    rewritten: set[tuple[str, str]] = set()
-    for step in steps:
-        rewritten |= step.footprint.writes & (committed & deleted if _only_publishes(step) else committed)
-        if step.point.operation == "DELETE":
-            deleted |= step.footprint.writes
-        if step.is_effect:
-            committed |= step.footprint.writes
-    return Footprint(writes=frozenset(rewritten))
 
 
 def _only_publishes(step: Step) -> bool:
@@ -100,8 +90,6 @@ def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -
     and so misses what the competitor changes during the pause.
     """
     step = race.step
-    if step.occurrence > 1 and Counter(other.point for other in paused)[step.point] >= _LOOP_MIN:
-        return False
     if race.kind is PAUSE_COMMIT:
         return not _is_blind_write(step)
     is_bare_commit = step.point.operation == "COMMIT" and not step.point.variant
