@@ -36,6 +36,8 @@ SAFETY_CODE = """
     servers/kafka/security/authorizer.py
     servers/sentinel/commands/acl.py servers/sentinel/server/acl.py servers/sentinel/server/users.py
     servers/zookeeper/protocol/acl.py servers/zookeeper/server/auth.py servers/zookeeper/tree/permissions.py
+    explore/judge explore/explain/known_findings.py
+    explore/plan/reduction.py explore/experiments/race.py explore/common/footprints.py
 """
 TIERS = [str(path) for tier in ("integration", "simulation", "unit") for path in sorted(Path().glob(f"tests/*/{tier}"))]
 SELECTION = ("-m", "not soak and not compat", "--ignore=tests/tools/integration/harness")
