@@ -64,6 +64,10 @@ PROGRAMS: dict[str, Routes] = {
         "one": transaction("SELECT count(*) FROM parts", "IF 0: DELETE FROM a WHERE id = 1"),
         "two": transaction("INSERT INTO parts (x, owner) VALUES (1, 1)"),
     },
+    "deletion that waits for a new child": {
+        "one": autocommit("INSERT INTO parts (x, owner) VALUES (0, 2)", "INSERT INTO parts (x, owner) VALUES (0, 1)"),
+        "two": autocommit("SELECT count(*) FROM parts", "DELETE FROM a WHERE id = 1", NOTE),
+    },
     "view and trigger": {
         "one": transaction("SELECT x FROM totals", "UPDATE audited SET x = {v}"),
         "two": transaction(READ_B, "UPDATE a SET x = {v} + 1 WHERE id = 1"),

@@ -125,7 +125,8 @@ def test_a_read_is_raced_only_if_the_other_request_affects_it(later_digest: int 
     [("SELECT UPDATE", True), ("UPDATE", True), ("INSERT UPDATE", True), ("INSERT INSERT", False)],
 )
 def test_a_commit_is_paused_unless_it_only_adds_rows(operations: str, is_needed: bool) -> None:
-    steps = [step(operation, "addresses") for operation in [*operations.split(), "COMMIT"]]
+    steps = [step(operation, "addresses")._replace(is_effect=False) for operation in operations.split()]
+    steps.append(step("COMMIT", "addresses"))
     race = Experiment(("add",), PAUSE, steps[-1], "add")
     assert reduction.is_needed(race, steps, steps[-1].footprint) == is_needed
 

@@ -86,19 +86,24 @@ def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -
 
     ``paused`` holds the steps of the paused request. A pause between new rows and their commit is redundant, because
     the competitor sees the same data as during a pause before them. The competitor may also have to wait for their
-    locks, but the races that pause the competitor cover that. Any other write reads rows, if only for its condition,
-    and so misses what the competitor changes during the pause.
+    locks. The races that pause the competitor cover that, but only if the request has done nothing else that conflicts.
+    Any other write reads rows, if only for its condition, and so misses what the competitor changes during the pause.
     """
     step = race.step
+    earlier = paused[: paused.index(step)]
     if race.kind is PAUSE_COMMIT:
-        return not _is_blind_write(step)
-    is_bare_commit = step.point.operation == "COMMIT" and not step.point.variant
-    if not is_bare_commit:
+        transaction = [step]
+    elif step.point.operation == "COMMIT" and not step.point.variant:
+        transaction = list(takewhile(lambda other: other.point.operation != "COMMIT", reversed(earlier)))
+    else:
         return True
-    transaction = takewhile(lambda other: other.point.operation != "COMMIT", reversed(paused[: paused.index(step)]))
     conflicting = [other for other in transaction if other.footprint.conflicts_with(competitor)]
     writes = [other for other in conflicting if other.footprint.writes]
-    return not (conflicting and all(map(_is_blind_write, [conflicting[0], *writes])))
+    if not conflicting or not all(map(_is_blind_write, [conflicting[0], *writes])):
+        return True
+    may_block = conflicting[0].footprint.conflicts_with(Footprint(writes=competitor.writes))
+    noticeable = [other.footprint for other in earlier if not _is_blind_write(other)]
+    return may_block and union([*noticeable, *published(earlier)]).conflicts_with(competitor)
 
 
 def needless_kills(experiments: Sequence[Experiment], workload: Workload) -> Iterator[Experiment]:
