@@ -1,0 +1,89 @@
+"""A line of ``accept`` or of the baseline covers its own finding, and nothing else."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from tests.explore.support.observations import row
+
+from quorate.errors import UsageError
+from quorate.explore.application.secrets import MASK
+from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.explain import known_findings
+from quorate.explore.explain.causes import Anomaly, Cause
+from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict
+from quorate.explore.explain.known_findings import Known, accept_line, doubt_lines, lines_of
+from quorate.explore.judge.tolerances import Excuse, Tolerance
+
+MISSING = Change(ChangeKind.MISSING, row("orders", id=1))
+LOST = ExperimentOutcome(
+    "refusal",
+    "web: COMMIT",
+    Verdict.WRONG,
+    [ActionResult("pay", True)],
+    difference=Difference((MISSING,), ("pay",)),
+    cause=Cause(Anomaly.LOST_WORK, "web: COMMIT", "abc123"),
+)
+
+
+def verdict(outcome: ExperimentOutcome, *accepted: str) -> Verdict:
+    return Known(accepted).judge(outcome).verdict
+
+
+def test_accept_covers_no_other_cause() -> None:
+    line = accept_line([LOST])
+    assert verdict(LOST, line) is Verdict.ACCEPTED
+    assert verdict(LOST, line.replace(LOST.cause.id, "000000")) is Verdict.WRONG
+
+
+def test_accept_covers_no_worse_rank() -> None:
+    milder = replace(LOST, severity=Severity.WRONG_DATA)
+    assert verdict(milder, accept_line([LOST])) is Verdict.ACCEPTED
+    assert verdict(LOST, accept_line([milder])) is Verdict.WRONG
+
+
+def test_a_failed_check_is_never_accepted_and_needs_its_own_baseline_line() -> None:
+    failed = replace(LOST, failure="the total is wrong")
+    assert verdict(failed, accept_line([failed])) is Verdict.WRONG
+    assert Known(baseline=lines_of(LOST)).judge(failed).verdict is Verdict.WRONG
+    assert Known(baseline=lines_of(failed)).judge(failed).verdict is Verdict.KNOWN
+
+
+def test_the_line_of_a_wrong_response_covers_no_wrong_data() -> None:
+    response = Change(ChangeKind.EXTRA, DataEntry(EntryKind.RESPONSE, "response to pay", {"status": "500"}))
+    known = lines_of(replace(LOST, difference=Difference((response,), ())))
+    assert known == {"lost or doubled data | fault in pay | responses"}
+    assert Known(baseline=known).judge(LOST).verdict is Verdict.WRONG
+
+
+def test_a_masked_secret_stands_for_one_word() -> None:
+    known = Known(baseline=[f"lost or doubled data | fault in {MASK} | missing orders"])
+    assert known.judge(LOST).verdict is Verdict.KNOWN
+    assert known.judge(replace(LOST, actions=[ActionResult("pay twice", True)])).verdict is Verdict.WRONG
+
+
+def test_only_the_unlisted_guesses_remain() -> None:
+    listed, unlisted = (Excuse(tolerance, MISSING) for tolerance in (Tolerance.QUEUE, Tolerance.SESSION))
+    outcome = replace(LOST, verdict=Verdict.PASSED, difference=None, excuses=[listed, unlisted])
+    judged = Known(doubt_lines([listed])).judge(outcome)
+    assert (judged.verdict, judged.guesses) == (Verdict.DOUBTFUL, [unlisted])
+
+
+def test_a_baseline_keeps_its_comments_and_lines(tmp_path: Path) -> None:
+    path, doubt = tmp_path / "known.txt", "doubt | queue | extra jobs"
+    known_findings.add(path, [doubt])
+    path.write_text(f"{path.read_text()}\n# {min(lines_of(LOST))}\n")
+    assert known_findings.read(path) == {doubt}
+    known_findings.add(path, lines_of(LOST))
+    assert known_findings.read(path) == {doubt, *lines_of(LOST)}
+
+
+def test_a_bad_baseline_is_refused(tmp_path: Path) -> None:
+    path = tmp_path / "known.txt"
+    with pytest.raises(UsageError, match="add --update-baseline"):
+        known_findings.read(path)
+    with pytest.raises(UsageError, match="--baseline"):
+        known_findings.add(path / "missing", [])
+    path.write_text("\nanything\n")
+    with pytest.raises(UsageError, match=r"known\.txt:2: expected a comment"):
+        known_findings.read(path)
