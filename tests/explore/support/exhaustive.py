@@ -46,7 +46,10 @@ class State(NamedTuple):
         for entry in ending.data:
             values = [value for value in entry.fields.values() if not (value.isdigit() and int(value) >= FIRST_NEW_ID)]
             data.append(f"{entry.resource}({', '.join(values)})")
-        return cls(tuple(sorted((route, min(status, 500)) for route, status in ending.statuses)), tuple(sorted(data)))
+        # After a fault, all errors tell the caller the same. In a race, only a rejection is correct.
+        lowest_error = 400 if len(ending.statuses) == 1 else 500
+        statuses = [(route, 500 if status >= lowest_error else status) for route, status in ending.statuses]
+        return cls(tuple(sorted(statuses)), tuple(sorted(data)))
 
 
 class Trial(NamedTuple):

@@ -71,6 +71,17 @@ def test_what_counts_as_a_failure(serial: list[ActionResult], action: ActionResu
     assert checker.has_failed(action) == has_failed
 
 
+def test_a_value_that_depends_on_the_order_shows_no_failure() -> None:
+    checker = Checker(Noise(), [], [paid(PLAIN), paid(answer(200, "other"), answer(200, text="paid again"))])
+    assert not checker.has_failed(refusal(200, text="dropped"))
+
+
+def test_a_new_header_shows_no_failure() -> None:
+    assert PLAIN.response
+    moved = PLAIN._replace(response=replace(PLAIN.response, fields={**PLAIN.response.fields, "location": "/"}))
+    assert not Checker(Noise(), [], [paid(PLAIN)]).has_failed(moved)
+
+
 def test_a_rejection_in_a_serial_run_does_not_allow_a_second_success() -> None:
     checker = trained([NEW], [paid(PLAIN), paid(PLAIN, refusal(200, text="sold out"))])
     assert signature(checker, paid(PLAIN, PLAIN)) == "success of pay and pay"
@@ -133,8 +144,9 @@ PIN = answer(200, "pin")
         (edit("a", "no")._replace(has_written=False), edit("a", "yes"), False),
         (edit("a", "no"), answer(200, "edit", text="a"), False),
         (edit("a", "no"), edit("a", "yes", 202), False),
+        (edit("a", "no"), edit("a", "yes")._replace(retried_error=answer(500).response), False),
     ],
-    ids=["write", "dropped write", "reader", "missing field", "other status"],
+    ids=["write", "dropped write", "reader", "missing field", "other status", "retried"],
 )
 def test_only_a_complete_write_may_mix_two_orders(first: ActionResult, mixed: ActionResult, is_excused: bool) -> None:
     checker = racing(paid(first, PIN), paid(PIN, edit("b", "yes")))
@@ -188,6 +200,15 @@ def test_a_read_judges_only_its_own_keys(
 ) -> None:
     checker = with_cache(shown, then_read(run("pay", PAID, price(2)), read_after_pay))
     assert excuses(checker, observation) == ([Tolerance.CACHE] if is_judged else None)
+
+
+def test_two_cache_entries_must_come_from_one_order() -> None:
+    def prices(actions: str, first: int, second: int) -> Observation:
+        return run(actions, PAID, key("price:1", value=first), key("price:2", value=second))
+
+    checker = with_cache(prices("pay pin", 1, 1), prices("pin pay", 2, 2))
+    checker.noise.caches.add("price:*")
+    assert excuses(checker, prices("pay pin", 1, 2)) is None
 
 
 def test_a_stale_entry_that_never_expires_is_wrong() -> None:
@@ -312,7 +333,7 @@ def test_a_row_with_another_key_is_another_row() -> None:
 
 def test_the_order_of_a_stored_list_matters() -> None:
     def ranking(*names: str) -> DataEntry:
-        return key("ranking", **{f"value.{at}": name for at, name in enumerate(names)})
+        return key("ranking", None, **{f"value.{at}": name for at, name in enumerate(names)})
 
     assert signature(trained([], [run("pay", ranking("ann", "bob"))]), run("pay", ranking("bob", "ann")))
 
@@ -336,6 +357,15 @@ def test_an_id_of_a_seed_stays_visible_although_a_mask_is_older(is_adopted: bool
     (other if is_adopted else noise).learn_seed([row("users", id=C)])
     if is_adopted:
         noise.adopt(other)
+    assert noise.mask(one) != noise.mask(another)
+
+
+def test_an_id_becomes_visible_once_it_has_been_repeated() -> None:
+    noise = trained([], [run("pay", row("notes", id=1, owner=id_)) for id_ in (A, B)]).noise
+    one, another = (row("notes", id=1, owner=id_) for id_ in (C, D))
+    assert noise.mask(one) == noise.mask(another)
+    for _ in range(2):
+        noise.learn("give", [one])
     assert noise.mask(one) != noise.mask(another)
 
 
