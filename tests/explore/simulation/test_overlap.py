@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from tests.explore.support import programs
 from tests.explore.support.programs import Process
+from tests.explore.support.scenarios import QUICK
 from tests.explore.support.simulation import Program, Simulation
 
 from quorate.explore.explain.findings import Verdict
@@ -40,11 +41,74 @@ def test_a_competitor_that_waits_inside_the_application_has_not_raced(tmp_path: 
 
 def test_a_second_worker_that_never_looks_for_work_has_not_raced(tmp_path: Path) -> None:
     async def ship(process: Process) -> None:
-        if process.is_first_copy and await process.get("job") == "waiting":
+        if not process.is_first_copy:
+            async with process.transaction():
+                return  # It only keeps its connection alive.
+        if await process.get("job") == "waiting":
             await process.increment("parcels")
             await process.take("job")
 
+    async def watch(process: Process) -> None:
+        await process.get("alarm")
+
     apps = {"web": Program({"order": programs.enqueue}), "worker": programs.polling(ship)}
+    apps["watcher"] = programs.polling(watch)
     outcomes = Simulation(apps, "later = false").search(tmp_path).outcomes
     races = [outcome for outcome in outcomes if outcome.race and outcome.app == "worker" and not outcome.has_competitor]
     assert {race.verdict for race in races} == {Verdict.NOT_TESTED}
+
+
+def test_damage_that_follows_the_responses_of_a_race_is_found(tmp_path: Path) -> None:
+    async def refund(process: Process) -> None:
+        await process.compute(0.1)
+        await process.increment("refunds")
+
+    async def count(process: Process) -> None:
+        before = int(await process.get("count") or 0)
+        await process.increment("count")
+        if await process.get("count") != str(before + 1):
+            process.spawn(refund)
+
+    result = Simulation({"web": Program({"count": count})}, "later = false").search(tmp_path)
+    assert {finding.outcome.symptom for finding in result.findings} == {"extra refunds"}
+
+
+def test_a_competitor_that_begins_late_may_finish_during_the_pause(tmp_path: Path) -> None:
+    async def copy(process: Process) -> None:
+        await process.set(total=f"{await process.get('left')} {await process.get('right')}")
+
+    async def move(process: Process) -> None:
+        await process.sleep(1)
+        await process.set(left=1)
+        await process.compute(0.2)
+        await process.set(right=1)
+
+    outcomes = Simulation({"web": Program({"copy": copy, "move": move})}, QUICK).search(tmp_path).outcomes
+    assert [outcome.verdict for outcome in outcomes if outcome.point == "web: redis GET right"] == [Verdict.WRONG]
+
+
+def test_a_slow_poller_gets_the_time_to_overtake_its_request(tmp_path: Path) -> None:
+    async def order(process: Process) -> None:
+        await process.set(job="waiting")
+        await process.set(address="home")
+
+    async def ship(process: Process) -> None:
+        if await process.take("job"):
+            await process.set(parcel=await process.get("address"))
+
+    apps = {"web": Program({"order": order}), "worker": programs.polling(ship)}
+    outcomes = Simulation(apps, "later = false").search(tmp_path).outcomes
+    assert Verdict.WRONG in [outcome.verdict for outcome in outcomes if outcome.with_own_job]
+
+
+def test_a_second_scheduler_that_never_looks_for_overdue_work_has_not_raced(tmp_path: Path) -> None:
+    async def remind(process: Process) -> None:
+        if process.is_first_copy:
+            await programs.send_due_reminder(process)
+
+    apps = {"web": Program({"remind": programs.remind_later}), "worker": programs.polling(remind)}
+    outcomes = Simulation(apps, "quiet = 0.6").search(tmp_path).outcomes
+    overdue = [
+        outcome for outcome in outcomes if outcome.race and not outcome.has_competitor and "hours" in outcome.when
+    ]
+    assert {race.verdict for race in overdue} == {Verdict.NOT_TESTED}

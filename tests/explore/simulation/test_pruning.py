@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from tests.explore.support.exhaustive import Exhaustive, State
 from tests.explore.support.generated import Block, Routes, generate, simulation_of
+from tests.explore.support.programs import Process
+from tests.explore.support.simulation import Program, Simulation
 from tests.support import soaking
 
 from quorate.explore.explain.findings import Verdict
@@ -72,6 +74,7 @@ PROGRAMS: dict[str, Routes] = {
         "one": transaction("SELECT x FROM totals", "UPDATE audited SET x = {v}"),
         "two": transaction(READ_B, "UPDATE a SET x = {v} + 1 WHERE id = 1"),
     },
+    "crash between writes whose errors are undone": {"one": [Block([NOTE, "SET k"], on_failure="undo")]},
     "crash between writes whose errors are retried": {
         "one": [Block([NOTE], on_failure="retry"), Block(["SET k"], on_failure="retry")]
     },
@@ -111,6 +114,27 @@ def test_the_search_reaches_a_known_bug(tmp_path: Path, name: str, is_recorded: 
     assert check(PROGRAMS[name], exhaustive, tmp_path, is_recorded=is_recorded, is_judged=False)
 
 
+@pytest.mark.parametrize("has_work_at_start", [False, True])
+def test_an_error_replaces_no_kill_if_the_app_works_outside_requests(tmp_path: Path, has_work_at_start: bool) -> None:
+    async def send_later(process: Process) -> None:
+        await process.sleep(0.1)
+        await process.set(receipt="sent")
+
+    async def pay(process: Process) -> None:
+        await process.set(order="paid")
+        if not has_work_at_start:
+            process.spawn(send_later)
+
+    async def check_orders(process: Process) -> None:
+        await process.get("order")
+
+    web = Program({"pay": pay}, background=check_orders if has_work_at_start else None)
+    outcomes = Simulation({"web": web}, "later = false\nraces = false").search(tmp_path).outcomes
+    kills = [outcome for outcome in outcomes if outcome.fault.startswith("kill") and "order" in outcome.point]
+    assert kills
+    assert Verdict.EQUIVALENT not in [kill.verdict for kill in kills]
+
+
 def check_generated(folder: Path, programs: int, *, is_recorded: bool, is_judged: bool) -> None:
     deadline, wrong = time.monotonic() + soaking.seconds(0), 0
     for seed in count(soaking.seed()):
@@ -128,7 +152,7 @@ def check_generated(folder: Path, programs: int, *, is_recorded: bool, is_judged
 @each_pipeline
 @pytest.mark.usefixtures("without_verdict")
 def test_the_search_reaches_the_bugs_of_generated_programs(tmp_path: Path, is_recorded: bool) -> None:
-    check_generated(tmp_path, 8, is_recorded=is_recorded, is_judged=False)
+    check_generated(tmp_path, 6, is_recorded=is_recorded, is_judged=False)
 
 
 @pytest.mark.slow

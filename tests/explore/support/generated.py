@@ -55,8 +55,8 @@ class Block(NamedTuple):
     statements: Sequence[str]
     """SQL, a command for Redis, or ``REJECT``. With the prefix ``IF 1:``, it runs only if ``v`` is 1."""
     is_transaction: bool = False
-    on_failure: Literal["fail", "ignore", "retry"] = "fail"
-    """What the route does if a request fails."""
+    on_failure: Literal["fail", "undo", "ignore", "retry"] = "fail"
+    """What the route does if a request fails. To undo its work, it deletes the notes before it fails."""
 
 
 Routes = Mapping[str, Sequence[Block]]
@@ -74,7 +74,7 @@ def generate(seed: int) -> Routes:
 
     def block() -> Block:
         statements = [statement() for _ in range(random.randint(1, 3))]
-        return Block(statements, random.random() < 0.5, random.choice(["fail", "fail", "fail", "ignore", "retry"]))
+        return Block(statements, random.random() < 0.5, random.choice(["fail", "fail", "undo", "ignore", "retry"]))
 
     while True:
         routes = {name: [block() for _ in range(random.randint(1, 2))] for name in ("one", "two")}
@@ -94,7 +94,9 @@ async def _handle(blocks: Sequence[Block], process: SimulatedProcess) -> None:
         try:
             v = await _run_block(block, process, v)
         except ConnectionError:
-            if block.on_failure == "fail":
+            if block.on_failure == "undo":
+                await process.sql("DELETE FROM notes")
+            if block.on_failure in ("fail", "undo"):
                 raise
             if block.on_failure == "retry":
                 with suppress(ConnectionError):

@@ -47,17 +47,20 @@ def transaction(*texts: str) -> list[Step]:
 @pytest.mark.parametrize(
     ("one", "other"),
     [
-        (sql("COMMIT", commits="UPDATE audited SET n = 1"), sql("SELECT n FROM users")),
-        (sql("COMMIT", commits="CALL settle()"), sql("SELECT n FROM users")),
-        (sql("CALL settle()"), sql("SELECT n FROM users")),
-        (sql("TRUNCATE orders"), sql("SELECT n FROM items")),
-        (sql("SELECT pg_advisory_lock(1)"), sql("SELECT pg_advisory_lock(1)")),
-        (sql("SELECT n FROM users FOR UPDATE"), sql("INSERT INTO bills VALUES (1)")),
-        (sql("DELETE FROM users"), sql("INSERT INTO bills VALUES (1)")),
+        ("CALL settle()", "SELECT n FROM users"),
+        ("TRUNCATE orders", "SELECT n FROM items"),
+        ("SELECT pg_advisory_lock(1)", "SELECT pg_advisory_lock(1)"),
+        ("SELECT n FROM users FOR UPDATE", "INSERT INTO bills VALUES (1)"),
+        ("DELETE FROM users", "INSERT INTO bills VALUES (1)"),
     ],
 )
-def test_a_conflict_that_no_table_name_shows(one: Step, other: Step) -> None:
-    assert one.footprint.conflicts_with(other.footprint)
+def test_a_conflict_that_no_table_name_shows(one: str, other: str) -> None:
+    assert sql(one).footprint.conflicts_with(sql(other).footprint)
+
+
+@pytest.mark.parametrize("write", ["UPDATE audited SET n = 1", "CALL settle()"])
+def test_the_commit_of_a_trigger_or_a_procedure_may_publish_anything(write: str) -> None:
+    assert not sql("COMMIT", commits=write).footprint.is_exact
 
 
 def test_the_commit_of_a_function_may_publish_anything() -> None:
@@ -167,10 +170,21 @@ def footprint_in_pair(step: Step, other: list[Step], following: Step | None = No
         (COUNT._replace(in_request=False), [RENAME]),
         (sql("SELECT n FROM report"), [RENAME]),
         (COUNT, [RENAME, RENAME._replace(occurrence=2)]),
+        (COUNT, [ADD, ADD._replace(occurrence=2)]),
+        (autocommit("TRUNCATE users"), [ADD]),
         (RENAME, [ADD]),
         (autocommit("INSERT INTO users SELECT max(n) FROM users"), [ADD]),
     ],
-    ids=["unknown result", "background", "view", "two commits", "update", "insert with a query"],
+    ids=[
+        "unknown result",
+        "background",
+        "view",
+        "two commits",
+        "two insertions",
+        "truncation",
+        "update",
+        "insert with a query",
+    ],
 )
 def test_an_equal_result_does_not_prove_independence(step: Step, other: list[Step]) -> None:
     assert footprint_in_pair(step, other) == step.footprint
