@@ -8,9 +8,10 @@ from quorate.explore.application.events import Event, Operation, Role
 from quorate.explore.application.workload import Point, Step
 from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.common.footprints import Footprint
-from quorate.explore.explain.anomalies import FaultFree, explain
+from quorate.explore.explain.anomalies import explain
 from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import ExperimentOutcome, Verdict
+from quorate.explore.explain.graph import FaultFree
 from quorate.explore.stacks.frames import CallSite, Frame
 from quorate.faults.capture import Capture, Execution, Prepared
 from quorate.faults.protocols.sql import analyze
@@ -186,7 +187,7 @@ def test_a_server_error_after_a_deletion_is_not_blamed_on_a_cache() -> None:
     response = DataEntry(EntryKind.RESPONSE, "PUT /t", {"status": "500"})
     events = [*(replace(each, role=None) for each in outcome.events), Event("", "", "", request="A", response=response)]
     outcome = replace(outcome, events=events, difference=Difference((Change(ChangeKind.EXTRA, response),), ()))
-    outcome = explain(outcome, FaultFree())
+    outcome = explain(replace(outcome, actions=[ActionResult("PUT /t", False, response)]), FaultFree())
     assert marked(outcome) == ["A SELECT n", "B DELETE FROM", "A SELECT m"]
     assert outcome.events[-3].role is Role.MISS
 
@@ -204,6 +205,75 @@ def test_an_invalidation_before_the_write_is_not_grouped_with_a_slow_reader() ->
     early = race(f"A redis DEL k; B {read}; B redis SET k; A {write}", "", has_stale_cache=True)
     assert (slow.cause.anomaly, early.cause.anomaly) == (Anomaly.SLOW_READER, Anomaly.EARLY_INVALIDATION)
     assert slow.cause.id != early.cause.id
+
+
+@pytest.mark.parametrize("take", ["n = n - 1 WHERE n >= 1", "n = (stock.n - 1) WHERE id = 1 AND stock.n >= 1"])
+def test_an_update_that_has_its_own_check_is_not_blamed(take: str) -> None:
+    reads, writes = ["SELECT closed FROM carts", "SELECT n FROM stock"], ["UPDATE carts SET closed = true"]
+    writes.append(f"UPDATE stock SET {take}")
+    history = [f"{actor} {sql}" for actor, part in zip("ABA", (reads, writes, writes), strict=True) for sql in part]
+    assert race(";".join(history), "stock").cause.place == "UPDATE carts"
+
+
+def test_a_read_that_a_serial_run_does_not_reach_is_not_blamed() -> None:
+    writes = "{0} UPDATE carts SET closed = true; {0} UPDATE stock SET n = n - 1"
+    outcome = race(
+        f"A SELECT closed FROM carts; A SELECT n FROM stock; {writes.format('B')}; {writes.format('A')}", "stock"
+    )
+    assert outcome.cause.place == "UPDATE stock"
+    check = outcome.events[0].operation
+    assert check
+    rejected = FaultFree(second_runs={"A": [Step(check.point, 1, Footprint())]})
+    assert explain(outcome, rejected).cause.place == "UPDATE carts"
+
+
+def job_race(history: str, job: list[str], *, workers: str = "AB", has_competitor: bool = False) -> ExperimentOutcome:
+    """Explain a race of workers. ``job`` has the statements of the fault-free run."""
+    outcome = race(history, "sent")
+    events = [replace(each, role=None, is_blamed=False) for each in outcome.events]
+    events = [replace(each, sender=each.request, request="") if each.request in workers else each for each in events]
+    operations = [event(f"A {sql}").operation for sql in job]
+    steps = [Step(operation.point, 1, Footprint()) for operation in operations if operation]
+    return explain(replace(outcome, events=events, has_competitor=has_competitor), FaultFree(steps))
+
+
+@pytest.mark.parametrize("pause", [1, 2])
+@pytest.mark.parametrize(
+    ("requeue", "claim", "finish"),
+    [
+        ("UPDATE jobs SET state = 0", "UPDATE jobs SET state = 1 RETURNING id", "UPDATE jobs SET state = 2, done = 1"),
+        ("UPDATE jobs SET state = 0", "UPDATE jobs SET state = 1", "DELETE FROM jobs"),
+        ("redis LMOVE running", "redis BLMOVE running", "redis LREM running"),
+    ],
+)
+def test_a_job_that_is_taken_back_is_blamed_on_that_statement(
+    requeue: str, claim: str, finish: str, pause: int
+) -> None:
+    job = [claim, "redis RPUSH sent", finish]
+    parts = zip("ABA", (job[:pause], [requeue, *job], job[pause:]), strict=True)
+    outcome = job_race(";".join(f"{actor} {sql}" for actor, part in parts for sql in part), job)
+    assert outcome.cause.anomaly is Anomaly.DUPLICATE_JOB
+    assert [each.text for each in outcome.events if each.is_blamed] == [requeue]
+
+
+@pytest.mark.parametrize(("workers", "has_competitor"), [("AB", False), ("A", True)], ids=["alone", "during a request"])
+def test_two_schedulers_that_delete_one_job_have_one_cause(workers: str, has_competitor: bool) -> None:
+    start, *job = [
+        "INSERT INTO workers VALUES (1)",
+        "SELECT id FROM jobs",
+        "INSERT INTO sent VALUES (1)",
+        "DELETE FROM jobs",
+    ]
+    parts = zip("ABA", ([start, *job[:2]], [start, *job], job[2:]), strict=True)
+    history = ";".join(f"{actor} {sql}" for actor, part in parts for sql in part)
+    outcome = job_race(history, job, workers=workers, has_competitor=has_competitor)
+    assert outcome.cause[:3] == (Anomaly.DUPLICATE_JOB, "DELETE jobs", "5ee196")  # Users store the id.
+
+
+def test_two_workers_with_different_jobs_do_not_double_a_job() -> None:
+    job = ["SELECT n FROM sent", "INSERT INTO sent VALUES (1)"]
+    outcome = job_race(f"A {job[0]}; B {job[0]}; B {job[1]}; A {job[1]}", job, has_competitor=True)
+    assert outcome.cause.anomaly is Anomaly.PHANTOM
 
 
 ORDER, STOCK, SALE = "A INSERT INTO orders VALUES (1)", "A UPDATE stock SET n = n - 1", "A redis RPUSH sales"

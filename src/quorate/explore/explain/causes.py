@@ -1,4 +1,4 @@
-"""The terms in which the search explains a wrong outcome. ``anomalies`` has the rules.
+"""The terms in which the search explains a wrong outcome. ``anomalies`` and ``shapes`` have the rules.
 
 The names of the races follow Berenson et al., "A Critique of ANSI SQL Isolation Levels" (1995).
 """

@@ -12,7 +12,7 @@ from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.workload import Later, Point, Schedule, Step, Task, effects_of
 from quorate.explore.common.data import ActionResult, DataEntry, EntryKind, Observation
 from quorate.explore.common.footprints import union
-from quorate.explore.explain.anomalies import FaultFree
+from quorate.explore.explain.graph import FaultFree
 from quorate.explore.judge.comparison import Checker, changes_between
 from quorate.explore.judge.noise import Noise, is_named
 from quorate.explore.run.case import Case
