@@ -268,7 +268,7 @@ asyncio.run(main())
 """
     (tmp_path / "app.py").write_text(START + main)
     with blocked(tmp_path, [sys.executable, "app.py"]) as site:
-        assert site is None
+        assert site == CallSite(frames=())
 
 
 @pytest.mark.parametrize(("service", "operation"), [("redis", "SUBSCRIBE"), ("kafka", "Produce"), ("zookeeper", "set")])

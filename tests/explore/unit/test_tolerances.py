@@ -129,6 +129,11 @@ CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
         run("pay", PAID, row("jobs", id=1)),
         run("pay", NEW, row("jobs", id=1)),
     ),
+    Tolerance.LIBRARY: (
+        replace(PAY, library_data=["log"]),
+        run("pay", PAID, row("log", id=1)),
+        run("pay", NEW, row("log", id=1)),
+    ),
 }
 
 

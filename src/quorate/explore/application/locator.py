@@ -77,13 +77,14 @@ class Locator:
         service, stacks = operation.point.service, self._stacks()
         waits |= self._waits.of_tasks(stacks)
         candidates = [stack for stack in stacks if stack.thread in waits and waits[stack.thread] == ports]
-        if not candidates:
+        is_certain = bool(candidates)
+        if not is_certain:
             possible = [stack for stack in stacks if not _is_other_client(waits.get(stack.thread), ports)]
             candidates = [stack for stack in possible if self._is_in_driver(stack, service) and self._has_moved(stack)]
         self._previous = stacks
         self._senders |= {stack.thread: operation for stack in candidates}
         sites = {self._sources.call_site(stack) for stack in candidates}
-        if service not in SQL_SERVICES:  # These drivers also have threads of their own.
+        if service not in SQL_SERVICES and not is_certain:  # These drivers also have threads of their own.
             sites = {site for site in sites if site.frames}
         return sites.pop() if len(sites) == 1 else None
 

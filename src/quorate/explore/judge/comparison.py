@@ -94,6 +94,8 @@ class Checker:
     """The time on the apps' clocks."""
     queues: Collection[str] = ()
     """The resources that seem to belong to a job queue: see ``Tolerance.QUEUE``."""
+    library_data: Collection[str] = ()
+    """The resources that only a library seems to write: see ``Tolerance.LIBRARY``."""
 
     def compare(self, observation: Observation) -> Comparison:
         """Compare a run with the serial run that needs the fewest guesses, or else with the nearest one."""
@@ -412,6 +414,8 @@ class Checker:
                 excuses += [Excuse(tolerance, change) for tolerance in dict.fromkeys(tolerances) if tolerance]
             elif change.entry.resource in self.queues and not change.was_in_seed:
                 excuses.append(Excuse(Tolerance.QUEUE, change))
+            elif change.entry.resource in self.library_data:
+                excuses.append(Excuse(Tolerance.LIBRARY, change))
             else:
                 wrong.append(change)
         return wrong, excuses

@@ -37,6 +37,7 @@ class Tolerance(Enum):
     ACCESS_TIME = _GUESSED, "A failed action may change the time of the last access"
     ATTEMPTS = _GUESSED, "A job may keep a record of its attempts"
     QUEUE = _GUESSED, "Data that idle workers poll may belong to their queue, and all other data is right"
+    LIBRARY = _GUESSED, "Data that only a library writes may be a session or a log, and all other data is right"
 
     def __init__(self, is_proven: bool, reason: str) -> None:
         self.is_proven = is_proven

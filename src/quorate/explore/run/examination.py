@@ -6,13 +6,14 @@ To avoid false alarms, a difference is reported only if it remains after three c
 - The experiment is replayed, in case the difference was an accident.
 - The apps are restarted and given time, in case they repair the data by themselves.
 
-If a check ends with an error, the difference is still reported, together with that error. A doubt is reported without
-these checks, because it accuses nothing.
+If a check ends with an error, the difference is still reported, together with that error. Most doubts are reported
+without these checks, because they accuse nothing.
 """
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.explore.application.apps import ApplicationError
@@ -23,10 +24,12 @@ from quorate.explore.application.workload import Later, Point
 from quorate.explore.common import waits
 from quorate.explore.common.data import ActionResult, ChangeKind, Observation
 from quorate.explore.common.language import tr
+from quorate.explore.explain import library_data
 from quorate.explore.explain.anomalies import explain
 from quorate.explore.explain.findings import ExperimentOutcome, Verdict
 from quorate.explore.explain.known_findings import Known
 from quorate.explore.explain.ranking import severity_of
+from quorate.explore.judge.comparison import Checker
 from quorate.explore.judge.noise import stored_times
 from quorate.explore.run.case import Case
 from quorate.explore.run.experiment import Experiment
@@ -85,7 +88,7 @@ class Examination:
 
     def __init__(self, runner: Runner, oracle: Oracle, experiment: Experiment, command: str, known: Known) -> None:
         self._known = known
-        self._excuses_queues = False
+        self._excuses_bookkeeping = False
         self.experiment = experiment
         self.stopped_at_fault = False
         self._has_tried_recovery = False
@@ -135,19 +138,25 @@ class Examination:
                 await self._run_on_new_processes()
             if self._is_wrong() and not is_explained(self.verdict()):
                 if not await self._replay():
-                    return replace(self.verdict(), verdict=Verdict.UNCONFIRMED)
+                    outcome = self._final_verdict()
+                    return replace(outcome, verdict=Verdict.UNCONFIRMED) if self._is_wrong() else outcome
                 # In production, no restart follows a race, so only background work could repair the damage.
                 if self.experiment.kind.is_race and self._runner.profile.background_apps:
                     await self._recover()
         except RUN_ERRORS as error:
             self._runner.replace_processes()
-            return replace(self.verdict(), recovery=tr("The confirmation did not finish: {error}", error=error))
-        # A job that is left in its queue may still run again. So the queue is excused only now, and only if no step of
-        # the recovery has shown other damage. Two actions may race for the polled data itself.
-        if self._is_wrong() and not self.experiment.competitor and self.oracle.queues(self._runner, self.experiment):
-            self._excuses_queues = True
-            self._excuses_queues = all(self._compare(state).verdict is not Verdict.WRONG for state in self._snapshots)
-        return replace(self.verdict(), recovery=self._chances())
+            return replace(self._final_verdict(), recovery=tr("The confirmation did not finish: {error}", error=error))
+        return replace(self._final_verdict(), recovery=self._chances())
+
+    def _final_verdict(self) -> ExperimentOutcome:
+        """Excuse the data of queues and libraries, if the run has ended without other damage.
+
+        That cannot be done before the recovery, because a job that is left in its queue may still run again.
+        """
+        if self._is_wrong():
+            self._excuses_bookkeeping = True
+            self._excuses_bookkeeping = self._compare(self._snapshots[-1]).verdict is not Verdict.WRONG
+        return self.verdict()
 
     def verdict(self) -> ExperimentOutcome:
         """Compare the run with the oracle as it is now."""
@@ -166,8 +175,8 @@ class Examination:
         if not run.was_injected:
             return replace(self._blank, failure=run.untested_reason or "")
         checker = self.oracle.checker(self._runner, self.experiment, snapshot.recovery, snapshot.clock_shift)
-        if self._excuses_queues:
-            checker = replace(checker, queues=self.oracle.queues(self._runner, self.experiment))
+        if self._excuses_bookkeeping:
+            checker = self._with_bookkeeping(checker, snapshot)
         actions, difference, excuses = checker.compare(snapshot.observation)
         verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
         duration = now() - self._started_at
@@ -188,6 +197,19 @@ class Examination:
         if run.untested_reason:
             return replace(outcome, verdict=Verdict.NOT_TESTED, failure=run.untested_reason)
         return outcome
+
+    def _with_bookkeeping(self, checker: Checker, snapshot: _Snapshot) -> Checker:
+        """Return a checker that knows which data seems to belong to a queue or to another library."""
+        runner, events = self._runner, snapshot.run.events
+        difference = checker.compare(snapshot.observation).difference
+        changes = difference.changes if difference else ()
+        library = library_data.without_frames(events, changes)
+        if self.experiment.competitor:  # Two actions may race for the polled data, or for the data of a script.
+            return replace(checker, library_data=library)
+        changed = self.oracle.fault_free(runner, self.experiment).changed
+        is_foreign = partial(library_data.is_foreign_script, runner.scenario.folder)
+        library |= library_data.of_scripts(events, changes, changed, is_foreign)
+        return replace(checker, queues=self.oracle.queues(runner, self.experiment), library_data=library)
 
     async def _run(self, *, is_replay: bool = False) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""

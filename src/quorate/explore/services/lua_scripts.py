@@ -11,13 +11,15 @@ _COMMANDS_SHOWN: Final = 4
 
 _names: dict[str, str] = {}
 """The name for each hash. It depends only on the script's text, so all runners can share it."""
+sources: dict[str, str] = {}
+"""The text for each hash."""
 
 
 def learn(script: bytes) -> str:
     """Name a script after its opening comment, or else after its commands. Return its hash."""
     digest = sha1(script, usedforsecurity=False).hexdigest()
     if digest not in _names:
-        source = script.decode(errors="replace")
+        source = sources[digest] = script.decode(errors="replace")
         title = _TITLE.match(source)
         commands = list(dict.fromkeys(command.upper() for command in _COMMAND.findall(source)))
         _names[digest] = f"lua:{digest[:6]}({title[1] if title else ', '.join(commands[:_COMMANDS_SHOWN])})"
