@@ -209,7 +209,8 @@ class Examination:
         changed = self.oracle.fault_free(runner, self.experiment).changed
         is_foreign = partial(library_data.is_foreign_script, runner.scenario.folder)
         library |= library_data.of_scripts(events, changes, changed, is_foreign)
-        return replace(checker, queues=self.oracle.queues(runner, self.experiment), library_data=library)
+        queues = self.oracle.queues(runner, self.experiment, snapshot.observation.data)
+        return replace(checker, queues=queues, library_data=library)
 
     async def _run(self, *, is_replay: bool = False) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""

@@ -125,11 +125,11 @@ class Oracle:
             unix_time=runner.deployment.application.real_time(),
         )
 
-    def queues(self, runner: Runner, experiment: Experiment) -> frozenset[str]:
+    def queues(self, runner: Runner, experiment: Experiment, data: Sequence[DataEntry] = ()) -> frozenset[str]:
         """Return the resources that idle workers poll, and the tables whose foreign keys lead there.
 
         There are none unless the background work also changes other data, because a worker may poll the user's own
-        table.
+        table. A wrong run's ``data`` shows the keys that are empty, and so absent, after a fault-free run.
         """
         runs = self._recordings[runner, experiment.schedule][-1:]
         if not runs or not self.case.profile.background_apps:
@@ -139,7 +139,7 @@ class Oracle:
             name for app in self.case.profile.background_apps for poll in traffic.polls(app) for name in poll.names
         }
         polled |= {key.child for key in traffic.catalog.foreign_keys if key.parent in polled}
-        entries = list(self.noise.apply([*self._seeds[runner], *run.observation.data]))
+        entries = list(self.noise.apply([*self._seeds[runner], *run.observation.data, *data]))
         queues = {entry.resource for entry in entries if is_named(entry.resource, polled) and not entry.kind.is_message}
         changed = {
             change.entry.resource for change in changes_between(self.noise, self._seeds[runner], run.observation.data)
