@@ -44,7 +44,7 @@ def change(text: str) -> Change:
     ids=["a library", "the project too", "no stack", "no frame anywhere", "a message"],
 )
 def test_writes_without_a_frame_of_the_project(writes: Sequence[Event], damage: str, is_excused: bool) -> None:
-    assert bool(library_data.without_frames(writes, [change(damage)])) is is_excused
+    assert bool(library_data.without_frames(writes, [change(damage).entry])) is is_excused
 
 
 ADD = write("counter events waiting", script=SCRIPT)
@@ -65,6 +65,20 @@ def test_the_keys_of_a_script(writes: Sequence[Event], damage: list[str], excuse
     is_foreign = partial(library_data.is_foreign_script, tmp_path)
     changed = ["counter", "events", "waiting", "job"]
     assert library_data.of_scripts(writes, list(map(change, damage)), changed, is_foreign) == excused
+
+
+@pytest.mark.parametrize(
+    ("writes", "is_library"),
+    [
+        ([write("waiting", OWN), write("waiting", LIBRARY)], True),
+        ([ADD], True),
+        ([write("waiting", OWN), write("session", LIBRARY)], False),
+        ([write("waiting", LIBRARY)], False),
+    ],
+)
+def test_polled_data_that_a_library_writes(writes: Sequence[Event], is_library: bool, tmp_path: Path) -> None:
+    is_foreign = partial(library_data.is_foreign_script, tmp_path)
+    assert library_data.is_library_queue(writes, ["waiting"], is_foreign) is is_library
 
 
 @pytest.mark.parametrize(("path", "is_foreign"), [("src/App.java", False), ("node_modules/queue/add.js", True)])

@@ -5,7 +5,7 @@ does not matter, so a difference in it is a doubt: see ``Tolerance.LIBRARY``.
 """
 
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import Final
 
 from quorate.explore.application.events import Event
 from quorate.explore.application.sqlite_files import project_files, project_root
-from quorate.explore.common.data import Change, ChangeKind, EntryKind
+from quorate.explore.common.data import Change, ChangeKind, DataEntry, EntryKind
 from quorate.explore.explain.graph import Access, history_of
 from quorate.explore.judge.noise import is_named
 from quorate.explore.services import lua_scripts
@@ -23,18 +23,40 @@ _QUOTING: Final = re.compile(r"\\.|\W")
 """The characters of a script that may be different in a string literal."""
 
 
-def without_frames(events: Sequence[Event], changes: Sequence[Change]) -> set[str]:
-    """Return the damaged tables and keys whose writes have stacks, but never a frame of the project.
+def without_frames(events: Sequence[Event], entries: Iterable[DataEntry]) -> set[str]:
+    """Return the tables and keys of these entries whose writes have stacks, but never a frame of the project."""
+    own, others = _names_by_writer(events)
+    stored = {entry.resource for entry in entries if not entry.kind.is_message}
+    return {resource for resource in stored if is_named(resource, others) and not is_named(resource, own)}
 
-    There are none unless another write has such a frame, because the search may not know the project's files.
+
+def ends_before_project(events: Sequence[Event]) -> bool:
+    """Return whether a run has statements of a library, but no write of the project, as after an early fault."""
+    sites = [event.operation.site for event in events if event.operation and event.operation.site]
+    return not _names_by_writer(events)[0] and not all(site.frames for site in sites)
+
+
+def is_library_queue(events: Sequence[Event], queues: Collection[str], is_foreign: Callable[[str], bool]) -> bool:
+    """Return whether a library writes some of the polled data by itself, so that it is not the user's own table."""
+    scripts = [access for access in history_of(events) if _is_foreign_write(access, is_foreign)]
+    names = _names_by_writer(events)[1].union(*(script.point.names for script in scripts))
+    return any(is_named(resource, names) for resource in queues)
+
+
+def _names_by_writer(events: Sequence[Event]) -> tuple[set[str], set[str]]:
+    """Return the names of the writes with and without a frame of the project.
+
+    If no write has such a frame, the search may not know the project's files, so a stack without one shows nothing.
     """
     accesses = [Access(0, event, event.operation, is_executed=False) for event in events if event.operation]
-    writes = [access.operation for access in accesses if access.writes]
-    located = [(write.point.names, write.site.frames) for write in writes if write.site]
-    own = {name for names, frames in located if frames for name in names}
-    others = {name for names, _ in located for name in names} - own
-    stored = {change.entry.resource for change in changes if not change.entry.kind.is_message}
-    return {resource for resource in stored if own and is_named(resource, others) and not is_named(resource, own)}
+    located = [(access.point.names, access.operation.site) for access in accesses if access.writes]
+    own = {name for names, site in located if site and site.frames for name in names}
+    return own, {name for names, site in located if own and site and not site.frames for name in names}
+
+
+def _is_foreign_write(access: Access, is_foreign: Callable[[str], bool]) -> bool:
+    scripts = access.operation.request.names.get("script", ())
+    return access.is_effect and access.command.startswith("EVAL") and all(map(is_foreign, scripts))
 
 
 def of_scripts(
@@ -45,13 +67,8 @@ def of_scripts(
     A key or a member that is missing or extra may be a lost or doubled job, so it does not count. The scripts must also
     have left one of the keys right that a fault-free run has ``changed``.
     """
-
-    def is_script_of_library(write: Access) -> bool:
-        scripts = write.operation.request.names.get("script", ())
-        return bool(scripts) and write.command.startswith("EVAL") and all(map(is_foreign, scripts))
-
     writes = [access for access in history_of(events) if access.is_effect and access.point.service == "redis"]
-    own = [write for write in writes if not is_script_of_library(write)]
+    own = [write for write in writes if not _is_foreign_write(write, is_foreign)]
     declared = {name for write in writes if write not in own for name in write.point.names}
     damaged = {change.entry.resource for change in changes}
     if not any(is_named(resource, declared) for resource in {*changed} - damaged):

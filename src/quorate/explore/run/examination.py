@@ -10,6 +10,7 @@ If a check ends with an error, the difference is still reported, together with t
 without these checks, because they accuse nothing.
 """
 
+import sys
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -89,6 +90,8 @@ class Examination:
     def __init__(self, runner: Runner, oracle: Oracle, experiment: Experiment, command: str, known: Known) -> None:
         self._known = known
         self._excuses_bookkeeping = False
+        self._usual_events: Sequence[Event] = ()
+        """The events of a fault-free run with their stacks, if those of the replay do not show who writes what."""
         self.experiment = experiment
         self.stopped_at_fault = False
         self._has_tried_recovery = False
@@ -143,6 +146,7 @@ class Examination:
                 # In production, no restart follows a race, so only background work could repair the damage.
                 if self.experiment.kind.is_race and self._runner.profile.background_apps:
                     await self._recover()
+                await self._locate_usual_writes()
         except RUN_ERRORS as error:
             self._runner.replace_processes()
             return replace(self._final_verdict(), recovery=tr("The confirmation did not finish: {error}", error=error))
@@ -203,13 +207,14 @@ class Examination:
         runner, events = self._runner, snapshot.run.events
         difference = checker.compare(snapshot.observation).difference
         changes = difference.changes if difference else ()
-        library = library_data.without_frames(events, changes)
-        if self.experiment.competitor:  # Two actions may race for the polled data, or for the data of a script.
-            return replace(checker, library_data=library)
-        changed = self.oracle.fault_free(runner, self.experiment).changed
-        is_foreign = partial(library_data.is_foreign_script, runner.scenario.folder)
-        library |= library_data.of_scripts(events, changes, changed, is_foreign)
+        entries = [*self.oracle.noise.apply(snapshot.observation.data), *(change.entry for change in changes)]
+        library = library_data.without_frames([*events, *self._usual_events], entries)
         queues = self.oracle.queues(runner, self.experiment, snapshot.observation.data)
+        is_foreign = partial(library_data.is_foreign_script, runner.scenario.folder)
+        if self.experiment.competitor and not library_data.is_library_queue(events, queues, is_foreign):
+            return replace(checker, library_data=library)  # Two actions may race for the polled data itself.
+        changed = self.oracle.fault_free(runner, self.experiment).changed
+        library |= library_data.of_scripts(events, changes, changed, is_foreign)
         return replace(checker, queues=queues, library_data=library)
 
     async def _run(self, *, is_replay: bool = False) -> _Snapshot:
@@ -298,6 +303,12 @@ class Examination:
                     self._snapshots = [late]
             return True
         return False
+
+    async def _locate_usual_writes(self) -> None:
+        if self._is_wrong() and library_data.ends_before_project(self._snapshots[-1].run.events):
+            unreached = self.experiment._replace(step=self.experiment.step._replace(occurrence=sys.maxsize))
+            has_failed = self.oracle.checker(self._runner, self.experiment).has_failed
+            self._usual_events = list((await self._runner.run(unreached, has_failed, is_replay=True)).events)
 
     def _may_recover(self, outcome: ExperimentOutcome) -> bool:
         """Return whether an outcome is wrong in a way that later work could repair."""
