@@ -286,11 +286,11 @@ class Examination:
         runner = self._runner
         for _ in range(_REPLAYS):
             snapshot = await self._run(is_replay=True)
+            for earlier in self._snapshots:
+                _copy_sites(snapshot.run.events, earlier.run.events)
             outcome = self._compare(snapshot)
             if outcome.verdict is not Verdict.WRONG:
                 continue
-            for earlier in self._snapshots:
-                _copy_sites(snapshot.run.events, earlier.run.events)
             if self.experiment.kind.is_race:
                 self._snapshots = [snapshot]
             if self._may_recover(outcome):
