@@ -7,7 +7,8 @@ In PostgreSQL's extended protocol, the commit happens only at the Sync message (
 fault therefore sends a Flush in its place, and sends the Sync after the pause. A simple Query is first translated to
 the extended protocol.
 
-For MySQL, the fault sends BEGIN before the statement, and COMMIT after the pause.
+For MySQL, the fault sends BEGIN before the statement, and COMMIT after the pause. That resets ``ROW_COUNT()``, so
+the adapter sets it again if the client asks for it.
 """
 
 from collections.abc import Callable, Sequence

@@ -39,6 +39,24 @@ def test_sql(statement: str, other: str, conflicts: bool) -> None:
 
 
 @pytest.mark.parametrize(
+    ("write", "conflicts"),
+    [
+        ("UPDATE users SET age = 2, name = 'b' WHERE id = 1", True),
+        ('UPDATE users SET (age, "Name") = (1, 2)', True),
+        ("UPDATE users SET age = (SELECT 1 WHERE a = b), name=-1", True),
+        ("INSERT INTO users VALUES (1) ON CONFLICT (id) DO UPDATE SET name = 'b'", True),
+        ("UPDATE users SET nick = name WHERE name = 'a'", False),
+    ],
+)
+def test_an_update_of_a_referenced_column_cascades(write: str, conflicts: bool) -> None:
+    keys = [("wallets", "users", "name"), ("cards", "wallets", "owner")]
+    catalog = Catalog(foreign_keys=tuple(ForeignKey(a, b, False, frozenset([name])) for a, b, name in keys))
+    requests = [PostgresRequest("", {}, statements=analyze(text).statements) for text in ("TABLE cards", write)]
+    first, second = (footprint_of("postgres", request, catalog) for request in requests)
+    assert first.conflicts_with(second) == conflicts
+
+
+@pytest.mark.parametrize(
     ("read", "write"),
     [
         ("SELECT * FROM Orders", "UPDATE ORDERS SET n = 1"),

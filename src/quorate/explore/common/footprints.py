@@ -47,6 +47,8 @@ class ForeignKey(NamedTuple):
     parent: str
     cascades: bool
     """Whether deleting the parent's row changes the child's."""
+    followed_columns: frozenset[str] = frozenset()
+    """The parent's columns, in lower case, whose update changes the child's row."""
 
 
 class Catalog(NamedTuple):
@@ -76,7 +78,7 @@ def merged(catalogs: Collection[Catalog]) -> Catalog:
     return Catalog(
         indirect_readers=_lowercase(name for each in catalogs for name in each.indirect_readers),
         indirect_writers=_lowercase(name for each in catalogs for name in each.indirect_writers),
-        foreign_keys=tuple(ForeignKey(key.child.lower(), key.parent.lower(), key.cascades) for key in keys),
+        foreign_keys=tuple(key._replace(child=key.child.lower(), parent=key.parent.lower()) for key in keys),
         nontransactional=_lowercase(name for each in catalogs for name in each.nontransactional),
         columns=frozenset(column for each in catalogs for column in each.columns),
         unique=frozenset((table.lower(), name.lower()) for each in catalogs for table, name in each.unique),
@@ -166,6 +168,13 @@ def _with_children(tables: set[str], catalog: Catalog) -> set[str]:
     return tables if children <= tables else _with_children(tables | children, catalog)
 
 
+def _with_followers(tables: set[str], columns: Collection[str] | None, catalog: Catalog) -> set[str]:
+    """Return the tables that an update of these columns can change. None stands for any column."""
+    keys = [key for key in catalog.foreign_keys if key.followed_columns and key.parent in tables]
+    children = {key.child for key in keys if columns is None or not key.followed_columns.isdisjoint(columns)}
+    return tables if children <= tables else _with_followers(tables | children, None, catalog)
+
+
 def _of_statement(service: str, statement: Statement, catalog: Catalog, ignored: re.Pattern[str] | None) -> Footprint:
     tables = {table.lower() for table in statement.tables if not (ignored and ignored.fullmatch(table))}
     names = _lowercase(statement.names)
@@ -178,6 +187,7 @@ def _of_statement(service: str, statement: Statement, catalog: Catalog, ignored:
         writes = tables or {"advisory lock"}
     if statement.writes:
         reached = _with_children(tables, catalog) if deletes else tables
+        reached = _with_followers(reached, None if deletes else statement.assigned, catalog)
         is_indirect = statement.calls or not catalog.indirect_writers.isdisjoint(reached)
         writes = {EVERYTHING} if is_indirect or not tables else reached
         reads |= {key.parent + KEYS for key in catalog.foreign_keys if key.child in tables}

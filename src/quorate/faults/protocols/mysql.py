@@ -8,6 +8,7 @@ The meaning of a packet depends on the packets before it. Each response is there
 receives the packets' bodies one at a time through ``send``.
 """
 
+import secrets
 import zlib
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
@@ -52,7 +53,11 @@ _ERROR_NAMES: Final = {number: name for name, (number, _) in ERRORS.items()}
 _WRITERS_QUERY: Final = wire.query(
     "select lower(routine_name) from information_schema.routines where routine_type = 'FUNCTION'"
     " and routine_schema <> 'sys' and sql_data_access in ('CONTAINS SQL', 'MODIFIES SQL DATA')"
+    " union all select concat('insert ', lower(event_object_table)) from information_schema.triggers"
+    " where event_object_schema = database() and action_timing = 'BEFORE' and event_manipulation <> 'DELETE'"
+    " and lower(action_statement) regexp 'insert|replace|update|delete|call'"
 )
+"""Lists the functions that may write, and the tables whose triggers may write even if an INSERT skips its row."""
 _PARSE_ERROR: Final = 1064
 _LAST_PREPARED: Final = b"\xff" * 4
 """MariaDB's id for the statement that was prepared last."""
@@ -92,7 +97,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
     """One connection, whose capabilities ``HandshakeRewriter`` has reduced.
 
     Args:
-        writers: The stored functions that may write. All connections share and extend this set.
+        writers: The result of ``_WRITERS_QUERY``. All connections share and extend this set.
     """
 
     service = "mysql"
@@ -114,6 +119,10 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         """Whether the current message from the server completes a response."""
         self._is_prompted = False
         """Whether the server has paused its response until the client sends a password or a file."""
+        self._row_count = 0
+        """The value of ``ROW_COUNT()`` after the latest statement."""
+        self._has_reset_row_count = False
+        """Whether the COMMIT of ``HoldCommit`` has followed that statement."""
 
     # ---- Requests
 
@@ -121,12 +130,25 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         return wire.end_of(buffer, 0) if len(buffer) >= wire.HEAD else 0
 
     def question(self, message: bytes) -> bytes:
-        """Ask for the functions that may write, but only before the first command, where a query disturbs nothing."""
+        """Ask for the functions that may write, but only before the first command, where a query disturbs nothing.
+
+        After a held commit, set ``ROW_COUNT()`` back instead, if the client is about to read it.
+        """
+        if self._has_reset_row_count and not self._awaited and self._reads_row_count(message):
+            self._has_reset_row_count = False
+            self._awaited.append(MySqlRequest("", {}, is_question=True))
+            return wire.query(_statement_with_row_count(self._row_count))
         if not self._is_new or self._client is None or self._awaited or not self._session.autocommit:
             return b""
         self._is_new = False
         self._awaited.append(MySqlRequest("", {}, is_question=True))
         return _WRITERS_QUERY
+
+    def _reads_row_count(self, message: bytes) -> bool:
+        command, body = message[wire.HEAD], message[wire.HEAD + 1 :]
+        if command == wire.EXECUTE and body[:4] in self._prepared:
+            return b"row_count" in self._prepared[body[:4]].sql.lower()
+        return command == wire.QUERY and b"row_count" in body.lower()
 
     def parse(self, message: bytes) -> MySqlRequest | None:
         request = None
@@ -170,7 +192,12 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         if statement.command == "CREATE" and "function" in statement.names and "reads" not in statement.names:
             self._writers.update(calls[:1] if "returns" in statement.names else ())
         writers = calls[:1] if statement.command == "CALL" else [name for name in calls if name in self._writers]
-        return statement._replace(calls=writers, writes=statement.writes or bool(writers))
+        has_trigger = statement.command == "INSERT" and any(
+            f"insert {table.lower()}" in self._writers for table in statement.tables
+        )
+        return statement._replace(
+            calls=writers, writes=statement.writes or bool(writers), counted=statement.counted and not has_trigger
+        )
 
     def _describe(self, request: MySqlRequest, script: Script) -> None:
         statements = request.statements = [self._resolve(one) for one in script.statements or [Statement()]]
@@ -222,6 +249,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
             yield  # The response to BEGIN.
             yield from self._results(request, request.statements)
             request.on_executed(self._session.has_changes)
+            self._has_reset_row_count = self._row_count != 0
             if (body := (yield))[0] == wire.ERROR:
                 self._fail(request, Statement("COMMIT"), body)
             else:
@@ -255,6 +283,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
     def _results(self, request: MySqlRequest, statements: Sequence[Statement]) -> _Reader:
         remaining, status = deque(statements), wire.MORE_RESULTS
         shapes: dict[str, None] = {}
+        self._has_reset_row_count = False
         while status & wire.MORE_RESULTS:
             statement = remaining.popleft() if remaining else Statement()
             body = yield
@@ -262,6 +291,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
                 self._is_prompted = True
                 body = yield
             count = wire.row_count(body) if body[0] == wire.OK else 0
+            self._row_count = wire.read_length(BytesIO(body[1:])) if body[0] == wire.OK else -1
             if body[0] not in (wire.OK, wire.ERROR):
                 body, count = yield from self._result_set(request, wire.read_length(BytesIO(body)))
             if body[0] == wire.ERROR:
@@ -344,6 +374,17 @@ class MySqlAdapter(Adapter[MySqlRequest]):
     def error(self, request: MySqlRequest, name: str, response: bytes) -> bytes:
         # The error takes the sequence number of the packet that it replaces.
         return wire.error_packet(*ERRORS[name], f"{name}, injected by a fault rule", response[3])
+
+
+def _statement_with_row_count(count: int) -> str:
+    """Return a statement that changes none of the application's data, and after which ``ROW_COUNT()`` is ``count``."""
+    if count < 0:
+        return "SELECT 1 FROM DUAL WHERE FALSE"
+    if count == 1:
+        return "SELECT 1 INTO @quorate_row_count"
+    items = f"CONCAT('[0', REPEAT(',0', {count - 1}), ']')"
+    rows = f"SELECT n FROM JSON_TABLE({items}, '$[*]' COLUMNS (n FOR ORDINALITY)) AS items"
+    return f"CREATE TEMPORARY TABLE mysql.quorate_{secrets.token_hex(8)} {rows}"
 
 
 def _ends_transaction(statement: Statement, error: str) -> bool:

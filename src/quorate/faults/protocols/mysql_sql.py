@@ -105,6 +105,7 @@ def _statement(text: str) -> Statement:
         counted=command in CHANGES,
         locks=command in ("LOCK", "TRUNCATE") or not _LOCKING.isdisjoint(pairwise(words)),
         names=frozenset(word.strip("`") for word in (*words, *spelled) if _is_name(word)),
+        assigned=sql.assigned_columns(words),
         autocommit=autocommit[1].lower() not in ("0", "off", "false") if autocommit else None,
     )
 

@@ -51,13 +51,41 @@ _BATCHED: Final = (wire.PARSE, wire.BIND, wire.DESCRIBE, wire.EXECUTE, wire.CLOS
 _PROMPTS: Final = b"RGW"
 """The messages after which the server waits for the client: authentication, and the start of a COPY."""
 _ASYNCHRONOUS: Final = b"NAS"
-_BUILT_IN_WRITERS: Final = frozenset(("pg_notify", "lo_create", "lo_from_bytea", "lo_put", "lo_unlink"))
-_WRITERS_QUERY: Final = (
-    "select distinct proname from pg_catalog.pg_proc where oid >= 16384 and provolatile = 'v' and prolang > 13"
-)
-"""Lists the volatile functions, because only they can write.
+_LARGE_OBJECT_WRITERS: Final = {
+    715: "lo_create",
+    764: "lo_import",
+    955: "lowrite",
+    957: "lo_creat",
+    964: "lo_unlink",
+    1004: "lo_truncate",
+    3172: "lo_truncate64",
+    3457: "lo_from_bytea",
+    3460: "lo_put",
+}
+_FAST_PATH: Final = {954: "loread", **_LARGE_OBJECT_WRITERS}
+"""The functions that libpq and JDBC call with a FunctionCall message, by their fixed OIDs."""
+_BUILT_IN_WRITERS: Final = frozenset(("pg_notify", *_LARGE_OBJECT_WRITERS.values()))
+_WRITERS_QUERY: Final = r"""
+    select proname::text from pg_catalog.pg_proc where oid >= 16384 and provolatile = 'v' and prolang > 13
+    union select command || ' ' || relname
+    from (values ('INSERT', 4, '3'), ('COPY', 4, ''), ('DELETE', 8, '4'), ('UPDATE', 16, '2'), ('MERGE', 28, ''))
+        as commands (command, bits, event),
+    lateral (
+        select tgrelid from pg_catalog.pg_trigger join pg_catalog.pg_proc on pg_proc.oid = tgfoid
+        where tgtype & bits > 0 and prosrc ~* '\m(insert\s+into|update\s.*\sset|delete\s+from|execute|perform|call)\M'
+            and (tgtype & 1 = 0 or tgtype & 66 > 0 and (bits & 4 > 0 or prosrc ~* 'return\s+null'))
+        union select ev_class from pg_catalog.pg_rewrite where ev_type::text = event and oid >= 16384
+    ) as hooked (id)
+    join pg_catalog.pg_class on pg_class.oid = any(
+        array(select inhparent from pg_catalog.pg_inherits where inhrelid = id) || id
+    )
+"""
+"""Lists the volatile functions, because only they can write, and the commands that may write behind a count of 0.
 
 The conditions on ``oid`` and ``prolang`` exclude built-in functions and those written in C, such as uuid-ossp's.
+A command is listed with its table, as in ``INSERT payments``, if it has a rule or one of these writing triggers: a
+statement trigger, or a BEFORE or INSTEAD OF trigger for a row that may then be skipped. Other triggers fire only for
+counted rows, so the empty poll of a job queue remains without effect.
 """
 _UNKNOWN: Final = Script([], "")
 
@@ -109,7 +137,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         self._has_changes = False
         """Whether the responses so far say that the open transaction has changed something."""
         self._writers: frozenset[str] | None = None
-        """The user's functions that may write, or None if the server has yet to be asked."""
+        """The result of ``_WRITERS_QUERY``, or None if the server has yet to be asked."""
         self._question: PostgresRequest | None = None
         self._tracker = ExecutionTracker()
 
@@ -169,10 +197,12 @@ class PostgresAdapter(Adapter[PostgresRequest]):
                 scripts, self._batch = self._batch or [], None
                 if kind == wire.QUERY:
                     scripts.append(analyze(body.rstrip(b"\0").decode(errors="replace")))
+                elif kind == wire.FUNCTION_CALL and int.from_bytes(body[:4]) in _FAST_PATH:
+                    scripts.append(analyze(f"SELECT {_FAST_PATH[int.from_bytes(body[:4])]}()"))
                 was_in_block = self._block is not None
                 request = self._describe(scripts)
                 request.extended = kind == wire.SYNC
-                is_whole = not was_in_block and not self._results.tags
+                is_whole = not was_in_block and not self._results.tags and kind != wire.FUNCTION_CALL
                 request.is_transaction = is_whole and request.write and _commits_last(request)
                 return request
         return None
@@ -198,10 +228,15 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             return Statement("PREPARE")
         if statement.prepared:
             statement = next(iter(self._prepared.get(statement.prepared.encode(), _UNKNOWN).statements), statement)
+        known = self._writers or ()
+        if statement.counted and any(f"{statement.command} {table}" in known for table in statement.tables):
+            statement = statement._replace(counted=False)
         if not statement.calls:
             return statement
-        writers = [name for name in statement.calls if name in _BUILT_IN_WRITERS or name in (self._writers or ())]
-        return statement._replace(calls=writers, writes=statement.writes or bool(writers))
+        writers = [name for name in statement.calls if name in _BUILT_IN_WRITERS or name in known]
+        return statement._replace(
+            calls=writers, writes=statement.writes or bool(writers), counted=statement.counted and not writers
+        )
 
     def _describe(self, scripts: list[Script]) -> PostgresRequest:
         statements = [self._resolve(one) for script in scripts for one in script.statements or [Statement()]]
@@ -264,6 +299,8 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         if kind in (wire.COMPLETE, wire.EMPTY, wire.SUSPENDED):
             self._results.tags.append(body[:-1].decode("latin-1"))
             self._report_progress()
+        elif kind == wire.FUNCTION_RESULT:
+            self._results.tags.append("SELECT 1")
         elif kind == wire.ERROR:
             code = wire.error_code(body)
             self._results.error = _ERROR_NAMES.get(code, code)
@@ -297,7 +334,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             elif statement.writes:
                 changed_nothing = no_rows and statement.counted and verb == statement.command
                 self._has_changes |= not changed_nothing
-            if verb.endswith((" FUNCTION", " PROCEDURE", " EXTENSION")):
+            if verb.endswith((" FUNCTION", " PROCEDURE", " EXTENSION", " TRIGGER", " RULE")):
                 self._writers = None
         if is_idle:
             effect |= self._has_changes and not results.error

@@ -49,6 +49,8 @@ class Statement(NamedTuple):
     """True for PREPARE."""
     names: frozenset[str] = frozenset()
     """All of its identifiers and keywords. They include every table that it names, whatever the syntax."""
+    assigned: frozenset[str] = frozenset()
+    """The columns that it may update, in lower case."""
     autocommit: bool | None = None
     """The value that the statement assigns to MySQL's ``autocommit`` variable, or None if it assigns none."""
 
@@ -158,7 +160,28 @@ def _plain(words: list[str]) -> Statement:
         counted=len(changes) == 1,
         locks=locks or any(name.startswith("pg_") and "advisory" in name and "_lock" in name for name in calls),
         names=frozenset(word.strip('"') for word in words if _is_name(word)),
+        assigned=assigned_columns(words),
     )
+
+
+def assigned_columns(words: Sequence[str]) -> frozenset[str]:
+    """Return the names on the left of the assignments that follow each UPDATE. A few other names may be among them."""
+    assigned: set[str] = set()
+    target: list[str] = []
+    depth, update_depth = 0, None
+    for word in words:
+        depth += (word == "(") - (word == ")")
+        if word == "update" and update_depth is None:
+            update_depth, target = depth, []
+        elif update_depth is not None and (depth < update_depth or (depth == update_depth and word == "where")):
+            update_depth = None
+        elif depth == update_depth and word.startswith("="):
+            assigned.update(target)
+        elif depth == update_depth and word in (",", "set"):
+            target = []
+        elif _is_name(word):
+            target.append(word.strip('"`').lower())
+    return frozenset(assigned)
 
 
 def _is_name(word: str) -> bool:

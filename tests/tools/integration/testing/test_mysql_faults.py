@@ -149,3 +149,21 @@ def test_a_held_commit_is_invisible(server: XaServer, statement: str, result: ob
             release()
         assert response.result(TIMEOUT_S) == [result, [(1,)]]
     assert ids(server) == expected
+
+
+@pytest.mark.parametrize(
+    ("statement", "count"), [(INSERT, 1), (f"{INSERT}, (2), (3)", 3), ("delete from orders", 0), (f"{INSERT}, (1)", -1)]
+)
+def test_a_held_commit_keeps_the_row_count(server: XaServer, statement: str, count: int) -> None:
+    with ThreadPoolExecutor() as threads:
+        response = threads.submit(send, server, policy := CommitHolder(), [statement, "select row_count()"])
+        _, release = policy.held.get(timeout=TIMEOUT_S)
+        release()
+        assert response.result(TIMEOUT_S)[1] == [(count,)]
+
+
+def test_a_trigger_writes_although_its_row_is_skipped(server: XaServer) -> None:
+    server.query("create table keyed (id int primary key) select 1 as id")
+    server.query(f"create trigger noted before insert on keyed for each row {INSERT}")
+    send(server, policy := Script(), ["insert ignore into keyed values (1)"])
+    assert ([request.outcome.effect for request in policy.requests], ids(server)) == ([True], [1])

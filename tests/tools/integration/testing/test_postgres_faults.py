@@ -10,6 +10,7 @@ from typing import Any
 
 import asyncpg
 import psycopg
+import psycopg2
 import pytest
 from tests.support import databases
 from tests.support.fault_policies import Observer, observed
@@ -155,6 +156,44 @@ def test_only_what_others_can_see_is_an_effect(server: PostgresService) -> None:
 
     seen = observed("postgres", server.addresses[0], client)
     assert [(statement, each.traits) for (statement, _), each in zip(STEPS, seen, strict=True)] == STEPS
+
+
+HOOK = "create trigger hook {} execute function {}()"
+
+
+@pytest.mark.parametrize(
+    ("hook", "statement", "traits"),
+    [
+        (HOOK.format("before insert on routed for each row", "route"), "insert into routed values (1)", "write effect"),
+        (HOOK.format("after delete on routed", "route"), "delete from routed", "write effect"),
+        (
+            "create rule r as on insert to routed do instead select place()",
+            "insert into routed values (1)",
+            "write effect",
+        ),
+        (HOOK.format("before insert on routed for each row", "route"), "update routed set id = 2", "write"),
+        (HOOK.format("after update on routed for each row", "route"), "update routed set id = 2", "write"),
+    ],
+)
+def test_a_count_of_zero_may_hide_a_write(server: PostgresService, hook: str, statement: str, traits: str) -> None:
+    def client(port: int) -> None:
+        with psycopg.connect(server.url, port=port, autocommit=True) as connection:
+            connection.execute(statement.encode())
+
+    with psycopg.connect(server.url, autocommit=True) as admin:
+        admin.execute("drop table if exists routed; create table routed (id int)")
+        body = f"begin {INSERT}; return null; end"
+        admin.execute(f"create or replace function route() returns trigger language plpgsql as $$ {body} $$; {hook}")
+    assert [each.traits for each in observed("postgres", server.addresses[0], client)] == [traits]
+
+
+def test_the_fast_path_writes_a_large_object(server: PostgresService) -> None:
+    def client(port: int) -> None:
+        with closing(psycopg2.connect(server.url, port=port)) as connection:
+            connection.lobject(0, "wb").write(b"text")
+            connection.commit()
+
+    assert observed("postgres", server.addresses[0], client)[-1].traits == "write effect"
 
 
 def test_large_messages_and_notifications_pass(server: PostgresService) -> None:

@@ -77,9 +77,13 @@ _WRITERS: Final = """
     UNION ALL SELECT event_object_table FROM information_schema.triggers WHERE event_object_schema {0}
 """
 _FOREIGN_KEYS: Final = """
-    SELECT table_name, referenced_table_name, delete_rule NOT IN ('RESTRICT', 'NO ACTION')
-    FROM information_schema.referential_constraints WHERE constraint_schema {}
+    SELECT rules.table_name, rules.referenced_table_name, delete_rule NOT IN ('RESTRICT', 'NO ACTION'),
+        IF(update_rule IN ('RESTRICT', 'NO ACTION'), NULL, lower(referenced_column_name))
+    FROM information_schema.referential_constraints AS rules
+        JOIN information_schema.key_column_usage USING (constraint_schema, constraint_name)
+    WHERE constraint_schema {} AND referenced_column_name IS NOT NULL
 """
+"""Lists each column of each foreign key."""
 _UNIQUE: Final = """
     SELECT table_name, column_name FROM information_schema.columns WHERE table_schema {} AND column_key = 'UNI'
 """
@@ -288,7 +292,8 @@ class MySqlStore(SqlStore):
             indirect_readers=frozenset(name for (name,) in self._list(_READERS)),
             indirect_writers=frozenset(name for (name,) in self._list(_WRITERS)),
             foreign_keys=tuple(
-                ForeignKey(child, parent, bool(cascades)) for child, parent, cascades in self._list(_FOREIGN_KEYS)
+                ForeignKey(child, parent, bool(cascades), frozenset([followed] if followed else ()))
+                for child, parent, cascades, followed in self._list(_FOREIGN_KEYS)
             ),
             nontransactional=frozenset(name for (name,) in self._list(_NONTRANSACTIONAL)),
             columns=frozenset(" ".join(row[1:4]) for row in self._list(_COLUMNS)),

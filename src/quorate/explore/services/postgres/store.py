@@ -53,7 +53,10 @@ _ALL_COLUMNS: Final = """
     WHERE class.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't' AND attnum > 0 AND NOT attisdropped
 """
 _FOREIGN_KEYS: Final = """
-    SELECT child.relname::text, parent.relname::text, confdeltype NOT IN ('a', 'r')
+    SELECT child.relname::text, parent.relname::text, confdeltype NOT IN ('a', 'r'), ARRAY(
+        SELECT lower(attname) FROM pg_attribute
+        WHERE attrelid = confrelid AND attnum = ANY(confkey) AND confupdtype NOT IN ('a', 'r')
+    )
     FROM pg_constraint JOIN pg_class child ON child.oid = conrelid JOIN pg_class parent ON parent.oid = confrelid
 """
 _UNIQUE: Final = """
@@ -128,7 +131,10 @@ class PostgresStore(SqlStore):
             await cursor.execute(_OBJECTS)
             objects = await cursor.fetchall()
             await cursor.execute(_FOREIGN_KEYS)
-            foreign_keys = [ForeignKey(*row) for row in await cursor.fetchall()]
+            foreign_keys = [
+                ForeignKey(child, parent, cascades, frozenset(followed))
+                for child, parent, cascades, followed in await cursor.fetchall()
+            ]
             await cursor.execute(_ALL_COLUMNS)
             columns = frozenset(column for (column,) in await cursor.fetchall())
             await cursor.execute(_UNIQUE)
