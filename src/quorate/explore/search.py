@@ -95,6 +95,7 @@ class Search:
             try:
                 await self._search()
             finally:
+                self.result.gaps += self._runners.gaps
                 self.result.duration = now() - self._started_at
                 await self._runners.stop()
         if internal_errors.total() > earlier_errors:

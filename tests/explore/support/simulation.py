@@ -116,7 +116,7 @@ class SimulatedClocks:
 class SimulatedServers:
     """The keys and tables of one application. ``on_read`` gets all data that the search reads."""
 
-    upstream_databases = ()
+    upstream_databases = gaps = ()
     can_rewind = True
 
     def __init__(self, clocks: SimulatedClocks, schema: str, on_read: Callable[[list[DataEntry]], None]) -> None:

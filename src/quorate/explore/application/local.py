@@ -42,6 +42,8 @@ class LocalApplication:
         self.traffic = Traffic(IdleClock(), servers.messages, self._has_open_request)
         self.wiring = Wiring(scenario, servers, self.traffic, clocks, shared, cleanup)
         self.first_copies, self.second_copies = self.wiring.copies
+        self.traffic.on_request = servers.observe
+        servers.has_started_apps = self._has_started_apps
         self.open_requests: set[int] = set()
         """The ids of the recorded requests that wait for their responses."""
         self.has_private_networks = shared.isolation is not None
@@ -159,6 +161,9 @@ class LocalApplication:
         files, isolation = self._shared.sqlite, self._shared.isolation
         files.require_unchanged()
         files.require_no_others(isolation.view_of(files.root) if isolation else files.root)
+
+    def _has_started_apps(self) -> bool:
+        return any(copy.process.is_started for copy in (*self.first_copies.values(), *self.second_copies.values()))
 
     def _has_open_request(self) -> bool:
         if self.open_requests or self.wiring.recorders:

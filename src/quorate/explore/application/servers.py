@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -27,12 +27,15 @@ from quorate.explore.scenario import Scenario
 from quorate.explore.services import SERVICES, SQL_SERVICES, messages
 from quorate.explore.services.consul import ConsulStore
 from quorate.explore.services.kafka import KafkaStore
+from quorate.explore.services.large_table import BASELINE
 from quorate.explore.services.messages import MessageStore
+from quorate.explore.services.store import StoreBusyError, StoreError
 from quorate.explore.services.store_set import PlacedStore, StoreSet
 from quorate.explore.services.traits import Server
 from quorate.faults.forwarder import Address
 from quorate.faults.http_recorder import HttpRecorder, HttpResponse
 from quorate.faults.proxy import Proxy
+from quorate.faults.request import Request
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.service_set import ServiceSet
@@ -95,6 +98,7 @@ class LocalServers:
         self.private_addresses: dict[Address, Destination] = {}
         """The addresses that lead to the servers in a private network."""
         self.gateways: dict[Address, Gateway] = {}
+        self.has_started_apps: Callable[[], bool] = lambda: False
         self._stores = StoreSet()
         self._stores.servers.append(PlacedStore("messages", self.messages))
 
@@ -188,14 +192,29 @@ class LocalServers:
                 routes[address] = join_host_port(*proxy.listen(service, [split_host_port(address)]))
         return rerouted(self.variables, routes)
 
+    def observe(self, service: str, request: Request) -> None:
+        """Show an app's request to the stores, before the server sees it."""
+        for each in self._stores.servers:
+            if each.service == service:
+                each.store.observe(request)
+
+    @property
+    def gaps(self) -> list[str]:
+        """A description of each thing that the apps have done, and that is not compared or not restored."""
+        return self._stores.gaps
+
     async def save(self) -> Snapshot:
+        await self._stores.keep_schemas()
         return Snapshot(await self._stores.save(), self.ports, self._clocks.unix_time() if self._clocks else 0.0)
 
     def relocated(self, snapshot: Snapshot) -> Snapshot:
         """Return the snapshot with this runner's ports in its SQL rows. Redis dumps cannot be edited in this way."""
         ports = {port: self.ports.get(variable, port) for variable, port in snapshot.ports.items()}
         databases = {
-            store: {name: relocate(content, ports) for name, content in tables.items()}
+            store: {
+                name: content if name.endswith(BASELINE) else relocate(content, ports)
+                for name, content in tables.items()
+            }
             for store, tables in snapshot.stores.items()
             if store.startswith(SQL_SERVICES)
         }
@@ -205,13 +224,18 @@ class LocalServers:
         return await self._stores.catalog()
 
     async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None:
-        """Restore a snapshot, and forget earlier messages. Raises StoreBusyError if the application holds a lock."""
+        """Restore a snapshot, and forget earlier messages. Raises StoreBusyError if the apps must be stopped first."""
+        has_new_objects = await self._stores.has_new_objects()
+        if has_new_objects and self.has_started_apps():
+            raise StoreBusyError("cannot drop the tables of the previous run: a running app may remember them")
         if self._clocks:
             self.clock_shift = 0
             self._clocks.unshift()
             self._clocks.catch_up(snapshot.unix_time)
         else:
             await self._restart_databases(shift=0)
+        if has_new_objects:
+            await self._stores.drop_new_objects()
         await self._stores.restore(snapshot.stores, spared_tables)
         await self.mark()
 
@@ -230,10 +254,13 @@ class LocalServers:
 
     @asynccontextmanager
     async def rewinding(self, spared_tables: Collection[str]) -> AsyncIterator[None]:
-        """Undo the writes and the messages of the block. Raises StoreBusyError if the application holds a lock."""
-        self._collect_calls()
+        """Undo the writes and the messages of the block. Raises StoreError if that is impossible."""
+        self._collect_messages()
         saved, sent = await self._stores.save(), await self.messages.read()
+        schemas = await self._stores.schemas()
         yield
+        if await self._stores.schemas() != schemas:
+            raise StoreError("cannot undo a change of the schema while the application is running")
         await self._stores.restore(saved, spared_tables)
         await self.forget_messages()
         for message in sent:
@@ -259,8 +286,8 @@ class LocalServers:
         return [each for each in self._stores.servers if each.is_upstream and each.service in SQL_SERVICES]
 
     async def forget_messages(self) -> None:
-        """Make ``read`` ignore the HTTP calls, mails and Redis publications that have been sent so far."""
-        self._recorder.calls.clear()
+        """Make ``read`` ignore the HTTP calls, mails and publications that have been sent so far."""
+        self._collect_messages()
         await self.messages.mark()
 
     async def pass_time(self, seconds: int) -> None:
@@ -284,6 +311,7 @@ class LocalServers:
         previous, self.clock_shift = self.clock_shift, shift
         databases = [each for each in self._own if each.service in SQL_SERVICES]
         if shift != previous and databases:
+            self._collect_messages()
             for each in databases:
                 await each.store.close()
             await asyncio.to_thread(self._restart, {each.service for each in databases})
@@ -321,16 +349,19 @@ class LocalServers:
         with closing(ServiceSet(self._supervisor.data_dir)) as services, suppress(UnsentError):
             services.get(ZooKeeperService).expire(session)
 
-    async def read(self) -> list[DataEntry]:
+    async def read(self) -> Sequence[DataEntry]:
         """Return all data."""
-        self._collect_calls()
+        self._collect_messages()
         return await self._stores.read()
 
-    def _collect_calls(self) -> None:
+    def _collect_messages(self) -> None:
         for call in self._recorder.calls:
             if call.write:
                 self.messages.add(messages.call(call.method, call.path, call.idempotency_key, call.body))
         self._recorder.calls.clear()
+        for each in self._stores.servers:
+            for message in each.store.take_messages():
+                self.messages.add(message)
 
     async def close(self) -> None:
         self._recorder.close()

@@ -151,6 +151,8 @@ class Traffic:
         self.clock = clock
         self.messages = messages
         self.has_open_request = has_open_request
+        self.on_request: Callable[[str, Request], None] = lambda service, request: None
+        """Called with each request of an app, before the server sees it."""
         self.changed = asyncio.Event()
         """Set to end the current wait early, when a fault is injected or a recorded request arrives or ends."""
         self.catalog = Catalog()
@@ -291,6 +293,7 @@ class Traffic:
         if not call.tap.app:
             run.direct.append(call.footprint)
             return None
+        self.on_request(point.service, call.request)
         if call.footprint and call.tap in run.locators:
             call.operation.site = run.locators[call.tap](call.operation, call.ports)
         if run.defers_background and call.footprint and (not call.in_request or self._is_poll(call)):

@@ -1,10 +1,11 @@
 """The data that a run leaves behind, in one form for all services, and the ways in which it can differ."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import cached_property
-from typing import Final, NamedTuple
+from itertools import chain
+from typing import Any, Final, NamedTuple
 
 FIRST_NEW_ID: Final = 900_000_000
 """The lowest value to which the search advances SQL sequences.
@@ -52,6 +53,8 @@ class DataEntry:
     """The seconds until a Redis key expires, if it does."""
     prefix: str = field(default="", compare=False)
     """The part of ``resource`` that names the server or database. It is empty for the first one of each kind."""
+    is_context: bool = field(default=False, compare=False)
+    """Whether this unchanged row of a large table is included only because another run has changed it."""
 
     def __hash__(self) -> int:
         return self._hash
@@ -59,6 +62,34 @@ class DataEntry:
     @cached_property
     def _hash(self) -> int:
         return hash((self.kind, self.resource, frozenset(self.fields.items())))
+
+
+class LiveData(Sequence[DataEntry]):
+    """The data at one moment, if it has a large table, of which only some rows are shown.
+
+    When a later run changes a further row of that table, this data shows the row too, as it was at this moment. So any
+    two readings can be compared, but a copy of one can be compared only until the next run.
+    """
+
+    def __init__(self, parts: Sequence[Iterable[DataEntry]]) -> None:
+        self._parts = parts
+
+    def __iter__(self) -> Iterator[DataEntry]:
+        return chain.from_iterable(self._parts)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+    def __getitem__(self, index: Any) -> Any:
+        return [*self][index]
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Sequence) and [*self] == [*other]
+
+
+def joined(parts: Sequence[Iterable[DataEntry]]) -> Sequence[DataEntry]:
+    """Return the entries of all parts. The result is a plain list if all parts are."""
+    return [*chain.from_iterable(parts)] if all(isinstance(part, list) for part in parts) else LiveData(parts)
 
 
 class ActionResult(NamedTuple):

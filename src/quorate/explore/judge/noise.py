@@ -265,12 +265,14 @@ class Noise:
 
     def learn_seed(self, seed: Sequence[DataEntry]) -> None:
         """Treat the ids and times in the seed as constants, so that masking does not hide a write to the wrong row."""
-        for entry in seed:
-            self._seed_tokens.update(_ids_and_times(entry))
-        self._chosen_masks = None
+        tokens = {token for entry in seed for token in _ids_and_times(entry)}
+        if not tokens <= self._seed_tokens:
+            self._seed_tokens |= tokens
+            self._chosen_masks = None
 
     def learn(self, key: Hashable, data: Sequence[DataEntry]) -> None:
         """Learn from a fault-free run. Runs with the same ``key`` had the same seed and the same schedule."""
+        data = [entry for entry in data if not entry.is_context]  # An earlier repetition may lack these.
         self._repetitions[key].append(data)
         self._grouped[key].append(self._groups(data))
         if len(self._repetitions[key]) == 1:

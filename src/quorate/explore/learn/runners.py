@@ -29,11 +29,17 @@ class Runners:
         self._settings = settings
         self._skips_silence = False
         self._stacks: list[AsyncExitStack] = []
+        self._deployments: list[Deployment] = []
 
     @property
     def start_quickly(self) -> bool:
         """Whether a further runner can start in the time for which the first ones only watch for polls."""
         return not self._skips_silence and self.start_time <= waits.TIMER_WAIT
+
+    @property
+    def gaps(self) -> list[str]:
+        """The state that the servers of any runner could not compare or restore."""
+        return list(dict.fromkeys(gap for deployment in self._deployments for gap in deployment.servers.gaps))
 
     async def start_first(self, least: int, most: int) -> list[Runner]:
         """Start the first runners, and give them all one profile."""
@@ -59,6 +65,7 @@ class Runners:
     async def _start_deployment(self) -> Deployment:
         self._stacks.append(stack := AsyncExitStack())
         deployment = Deployment(self._scenario, await stack.enter_async_context(self._open_application()))
+        self._deployments.append(deployment)
         started_at = now()
         await idle_work.start(deployment, self._settings.reset)
         self.start_time = max(self.start_time, now() - started_at)

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.workload import Later, Point, Schedule, Step, Task, effects_of
-from quorate.explore.common.data import ActionResult, DataEntry, EntryKind, Observation
+from quorate.explore.common.data import ActionResult, DataEntry, EntryKind, LiveData, Observation
 from quorate.explore.common.footprints import union
 from quorate.explore.explain.graph import FaultFree
 from quorate.explore.judge.comparison import Checker, changes_between
@@ -97,6 +97,8 @@ class Oracle:
         self, runner: Runner, experiment: Experiment, recovery: Sequence[Later] = (), clock_shift: int = 0
     ) -> Checker:
         """Return the checker for a run of an experiment. ``recovery`` lists the restarts that followed the run."""
+        if isinstance(self._seeds[runner], LiveData):  # It may show further rows by now.
+            self.noise.learn_seed(self._seeds[runner])
         runs: list[Observation] = []
         for schedule in experiment.serial_schedules:
             first = len(runs)

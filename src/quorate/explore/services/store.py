@@ -1,12 +1,14 @@
 """The interface between the search and the data on one service."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from quorate.errors import QuorateError
 from quorate.explore.common.data import DataEntry
 from quorate.explore.common.footprints import Catalog
+from quorate.explore.services.schema import Schema, new_entries, new_objects, schema_gaps
+from quorate.faults.request import Request
 
 Contents = Mapping[str, bytes]
 """The saved data of a store, by table or key."""
@@ -40,8 +42,21 @@ class Store(ABC):
         return
 
     @abstractmethod
-    async def read(self) -> list[DataEntry]:
+    async def read(self) -> Sequence[DataEntry]:
         """Return the present data."""
+
+    def observe(self, request: Request) -> None:
+        """Learn from an app's request to this kind of service, before the server sees it."""
+        return
+
+    def take_messages(self) -> list[DataEntry]:
+        """Return the messages since the previous call, if the server passes them on without storing them."""
+        return []
+
+    @property
+    def gaps(self) -> Collection[str]:
+        """A description of each thing that the application has done, and that is not compared or not restored."""
+        return ()
 
     async def mark(self) -> None:
         """Begin a run: ``read`` leaves out all earlier messages."""
@@ -65,6 +80,39 @@ class SqlStore(Store):
 
     spared_tables: Collection[str] = ()
     """The tables that ``restore`` leaves alone, because the running processes have registered in them."""
+
+    def __init__(self) -> None:
+        self._gaps: set[str] = set()
+        self._kept_schema: Schema | None = None
+
+    @property
+    def gaps(self) -> Collection[str]:
+        return sorted(self._gaps)
+
+    async def schema(self) -> Schema:
+        """Return the present definitions. This is fast unless they have changed."""
+        return {}
+
+    async def execute(self, statements: Iterable[str]) -> None:
+        """Run statements that drop objects."""
+
+    async def keep_schema(self) -> None:
+        """Make the present objects permanent, because a snapshot may need them."""
+        self._kept_schema = await self.schema()
+
+    async def read_schema(self) -> list[DataEntry]:
+        """Return an entry for each object that is new since ``keep_schema``, and note the other changes as gaps."""
+        if self._kept_schema is None:
+            return []
+        present = await self.schema()
+        if present is self._kept_schema:
+            return []
+        self._gaps.update(schema_gaps(self._kept_schema, present))
+        return new_entries(self._kept_schema, present)
+
+    async def drop_new_objects(self) -> None:
+        if self._kept_schema is not None and (new := new_objects(self._kept_schema, await self.schema())):
+            await self.execute(each.removal for each in new.values())
 
     @abstractmethod
     async def catalog(self) -> Catalog:

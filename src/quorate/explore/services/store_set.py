@@ -1,11 +1,12 @@
 """All stores of a cluster, which are saved, restored and read as one."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from quorate.explore.common.data import DataEntry
+from quorate.explore.common.data import DataEntry, joined
 from quorate.explore.common.footprints import Catalog, merged
+from quorate.explore.services.schema import Schema
 from quorate.explore.services.store import Contents, SqlStore, Store
 
 
@@ -25,12 +26,37 @@ class PlacedStore(NamedTuple):
         return f"{self.service} {self.prefix}".strip()
 
 
+class _Prefixed:
+    """Entries with their store's prefix. They are not copied, because they may be ``LiveData``."""
+
+    def __init__(self, entries: Sequence[DataEntry], prefix: str) -> None:
+        self._entries = entries
+        self._prefix = prefix
+
+    def __iter__(self) -> Iterator[DataEntry]:
+        return (replace(each, resource=self._prefix + each.resource, prefix=self._prefix) for each in self._entries)
+
+
 class StoreSet:
     """The stores of all servers, and of the databases that the application creates in them."""
 
     def __init__(self) -> None:
         self.servers: list[PlacedStore] = []
         self._advanced: set[SqlStore] = set()
+        self._kept: set[str] | None = None
+        """The names of the SQL stores at the latest ``keep_schemas``."""
+        self._new_databases: set[str] = set()
+
+    @property
+    def gaps(self) -> list[str]:
+        return [
+            *(gap for each in self.servers for gap in each.store.gaps),
+            *(
+                f"The runs after the application had created the database {name}, which the search only empties. "
+                "Create it in schema."
+                for name in sorted(self._new_databases)
+            ),
+        ]
 
     async def _all(self) -> list[PlacedStore]:
         found = list(self.servers)
@@ -42,6 +68,26 @@ class StoreSet:
 
     async def _own(self) -> list[PlacedStore]:
         return [each for each in await self._all() if not each.is_upstream]
+
+    async def _own_databases(self) -> dict[str, SqlStore]:
+        return {each.name: each.store for each in await self._own() if isinstance(each.store, SqlStore)}
+
+    async def schemas(self) -> dict[str, Schema]:
+        return {name: await store.schema() for name, store in (await self._own_databases()).items()}
+
+    async def keep_schemas(self) -> None:
+        databases = await self._own_databases()
+        self._kept = set(databases)
+        for store in databases.values():
+            await store.keep_schema()
+
+    async def has_new_objects(self) -> bool:
+        """Return whether there is a table or another object that ``keep_schemas`` has not seen."""
+        return any([await store.read_schema() for store in (await self._own_databases()).values()])
+
+    async def drop_new_objects(self) -> None:
+        for store in (await self._own_databases()).values():
+            await store.drop_new_objects()
 
     async def save(self) -> dict[str, Contents]:
         return {each.name: await each.store.save() for each in await self._own()}
@@ -60,16 +106,21 @@ class StoreSet:
             await store.restore(saved.get(each.name, {}))
 
     async def clear_decision_logs(self) -> None:
-        for each in await self._own():
-            if isinstance(each.store, SqlStore):
-                await each.store.clear_decision_log()
+        for store in (await self._own_databases()).values():
+            await store.clear_decision_log()
 
-    async def read(self) -> list[DataEntry]:
-        return [
-            replace(entry, resource=each.prefix + entry.resource, prefix=each.prefix) if each.prefix else entry
-            for each in await self._all()
-            for entry in await each.store.read()
-        ]
+    async def read(self) -> Sequence[DataEntry]:
+        parts: list[Iterable[DataEntry]] = []
+        for each in await self._all():
+            readings = [await each.store.read()]
+            if isinstance(each.store, SqlStore) and not each.is_upstream:
+                readings.append(await each.store.read_schema())
+                if self._kept is not None and each.name not in self._kept and readings[0]:
+                    self._new_databases.add(each.prefix.removesuffix("."))
+            for entries in readings:
+                part = _Prefixed(entries, each.prefix) if each.prefix else entries
+                parts.append(list(part) if isinstance(entries, list) else part)
+        return joined(parts)
 
     async def catalog(self) -> Catalog:
         return merged([await each.store.catalog() for each in await self._all() if isinstance(each.store, SqlStore)])

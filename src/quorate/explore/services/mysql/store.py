@@ -206,6 +206,7 @@ class MySqlStore(SqlStore):
     """
 
     def __init__(self, url: str, *, only_named: bool = False) -> None:
+        super().__init__()
         self._url = urlsplit(url)
         self._database = unquote(self._url.path[1:])
         self._schemas = f"= '{escape_string(self._database)}'" if only_named else _OWN_SCHEMAS

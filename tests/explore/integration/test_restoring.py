@@ -1,0 +1,146 @@
+"""After random statements and a restore, the server's own dump is as before, for small tables and for large ones."""
+
+import asyncio
+import random
+import subprocess
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import psycopg
+import pytest
+from tests.support.clusters import running_cluster
+
+from quorate.cluster.services import postgres
+from quorate.explore.common.data import DataEntry
+from quorate.explore.services.large_table import ROWS_MAX
+from quorate.explore.services.postgres.store import PostgresStore
+from quorate.explore.services.store import Store
+from quorate.explore.services.store_set import PlacedStore, StoreSet
+
+pytestmark = pytest.mark.slow
+
+SIZES = [10, 2 * ROWS_MAX + 20]
+ROUNDS = 8
+
+POSTGRES_SCHEMA = """
+    CREATE TABLE users (name text PRIMARY KEY, id int GENERATED ALWAYS AS IDENTITY, tags int[], settings jsonb,
+        weight float8, size int GENERATED ALWAYS AS (length(name)) STORED, seen timestamptz DEFAULT now());
+    CREATE TABLE wallets (id int PRIMARY KEY, owner text REFERENCES users ON UPDATE CASCADE ON DELETE CASCADE, sum int);
+    CREATE TABLE events (id int, at timestamptz, body bytea, PRIMARY KEY (id, at)) PARTITION BY HASH (id);
+    CREATE TABLE events_0 PARTITION OF events FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+    CREATE TABLE events_1 PARTITION OF events FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+    CREATE UNLOGGED TABLE "audit %s" (line text);
+    CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS
+        $$ BEGIN INSERT INTO "audit %s" VALUES (TG_OP); RETURN NULL; END $$;
+    CREATE TRIGGER audit AFTER INSERT OR UPDATE OR DELETE ON wallets FOR EACH ROW EXECUTE FUNCTION audit();
+    ALTER TABLE wallets ENABLE ALWAYS TRIGGER audit;
+    INSERT INTO users (name, tags, settings, weight)
+        SELECT 'u' || n, '[0:1]={{1,2}}', 'null', n / 3.0 FROM generate_series(1, {size}) n;
+    INSERT INTO wallets SELECT n, 'u' || n, n % 7 - 3 FROM generate_series(1, {size}) n;
+    INSERT INTO events SELECT n, now(), '\\x00ff' FROM generate_series(1, 2 * {size}) n;
+    ALTER TABLE wallets ADD CHECK (sum >= 0) NOT VALID;
+    CREATE MATERIALIZED VIEW sums AS SELECT id, sum FROM wallets;
+    CREATE UNIQUE INDEX ON sums (id);
+    CREATE MATERIALIZED VIEW late AS SELECT count(*) FROM users WITH NO DATA;
+    SELECT lo_from_bytea(1, 'seed')
+"""
+POSTGRES_STATEMENTS = [
+    "UPDATE users SET name = name || '''\"{b}' WHERE name = 'u{a}'",
+    "UPDATE users SET settings = '{{\"url\": \"http://127.0.0.1:{b}\"}}', weight = 0.1 * {b} WHERE name = 'u{a}'",
+    "DELETE FROM users WHERE name = 'u{a}'",
+    "INSERT INTO users (name) VALUES ('u{a}') ON CONFLICT (name) DO UPDATE SET tags = NULL",
+    "UPDATE wallets SET sum = {b} WHERE id <= {a}",
+    "UPDATE events SET id = id + 9000 + {b} WHERE id = {a}",
+    "SET timezone = 'Asia/Tokyo'; SET datestyle = 'SQL, DMY'; DELETE FROM events WHERE id = {a}",
+    "BEGIN; DELETE FROM wallets WHERE id = {a}; ROLLBACK",
+    "SET LOCAL session_replication_role = replica; DELETE FROM users WHERE name = 'u{a}'",
+    'DELETE FROM "audit %s" WHERE ctid = (SELECT min(ctid) FROM "audit %s")',
+    "TRUNCATE events_1",
+    "REFRESH MATERIALIZED VIEW sums",
+    "REFRESH MATERIALIZED VIEW CONCURRENTLY sums",
+    "REFRESH MATERIALIZED VIEW late",
+    "SELECT lo_put(1, {a}000, 'more')",
+    "SELECT lo_from_bytea(0, 'new')",
+    "SELECT lo_unlink(1)",
+    "CREATE TABLE tenant_{a} (id serial PRIMARY KEY, owner text); CREATE VIEW view_{a} AS TABLE tenant_{a}",
+    "CREATE SCHEMA s{a}; CREATE TYPE s{a}.kind AS ENUM ('a'); CREATE ROLE r{a}; GRANT ALL ON SCHEMA s{a} TO r{a}",
+    "CREATE FUNCTION f{a}(int) RETURNS int RETURN 1; CREATE INDEX ON wallets (sum)",
+    "ALTER TABLE users ADD extra_{a} int, ADD CHECK (id > -{b})",
+]
+
+
+def check_restores(
+    store: Store,
+    statements: Sequence[str],
+    execute: Callable[[str], object],
+    dump: Callable[[], Counter[str]],
+    seed: int,
+) -> None:
+    """Require that each saved state comes back, and that the store reads a difference just if the dump has one."""
+    generator = random.Random(seed)
+
+    async def run() -> None:
+        stores = StoreSet()
+        stores.servers.append(PlacedStore("server", store))
+        await stores.keep_schemas()
+        states = [(await stores.save(), dump(), await stores.read())]
+        current = states[0]
+        unused: list[str] = []
+        for _ in range(ROUNDS):
+            unused = unused or generator.sample(statements, len(statements))
+            script = [each.format(a=generator.randint(1, 9), b=generator.randint(1, 9)) for each in unused[:3]]
+            del unused[:3]
+            for statement in script:
+                execute(statement)
+            dumped, data = dump(), await stores.read()
+            assert (dumped == current[1]) == are_equal(data, current[2]), script
+            if not await stores.has_new_objects():
+                states.append((await stores.save(), dumped, data))
+            current = generator.choice(states)
+            await stores.drop_new_objects()
+            await stores.restore(current[0], (), advances_sequences=False)
+            restored = dump()
+            assert (restored - current[1], current[1] - restored) == (Counter(), Counter()), script
+            assert are_equal(await stores.read(), current[2]), script
+        assert not stores.gaps
+
+    async def run_and_close() -> None:
+        try:
+            await run()
+        finally:
+            await store.close()
+
+    asyncio.run(run_and_close())
+
+
+def are_equal(one: Sequence[DataEntry], other: Sequence[DataEntry]) -> bool:
+    return Counter(one) == Counter(other)
+
+
+@pytest.fixture
+def postgres_url() -> Iterator[str]:
+    with running_cluster(postgres=1) as cluster:
+        yield cluster.postgres.url
+
+
+def pg_dump(url: str) -> Counter[str]:
+    """Return the lines of a dump, without the sequences, which only ever advance."""
+    command = [Path(postgres.find(), "pg_dump"), "--exclude-table-data=quorate_search.*", url]
+    lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
+    return Counter(
+        line for line in lines if not line.startswith(("SELECT pg_catalog.setval", "\\restrict", "\\unrest"))
+    )
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 6))])
+def test_postgres(postgres_url: str, size: int, seed: int) -> None:
+    def execute(statement: str) -> None:
+        refusals = psycopg.IntegrityError, psycopg.errors.UndefinedObject
+        with psycopg.connect(postgres_url, autocommit=True) as connection, suppress(*refusals):
+            connection.execute(statement.encode())
+
+    execute(POSTGRES_SCHEMA.format(size=size))
+    check_restores(PostgresStore(postgres_url), POSTGRES_STATEMENTS, execute, lambda: pg_dump(postgres_url), seed)
