@@ -3,8 +3,9 @@
 import asyncio
 import os
 import re
+from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ import pytest
 from pymysql.constants import CLIENT
 from tests.explore.integration.test_stores import changes
 from tests.explore.support.mysql_recipes import port_recipe
+from tests.explore.support.restores import SEEDS, SIZES, check_restores
 from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
 from tests.support import databases
 from tests.support.clusters import running_cluster
@@ -94,6 +96,74 @@ def test_restore_fires_no_trigger_and_keeps_every_value(url: str) -> None:
         "changed row other %s.stock: amount is 9, expected 10",
         "extra row history: id=<id>, owner=<id>, step=Lena",
     ]
+
+
+RANDOM_SCHEMA = """
+    CREATE TABLE people (name varchar(20) PRIMARY KEY, weight float, token blob, size int AS (length(token)) STORED);
+    CREATE TABLE wallets (id int PRIMARY KEY, owner varchar(20), sum int,
+        FOREIGN KEY (owner) REFERENCES people (name) ON UPDATE CASCADE ON DELETE CASCADE);
+    CREATE TABLE events (id int, at timestamp(6), body json, PRIMARY KEY (id, at)) PARTITION BY HASH (id) PARTITIONS 2;
+    CREATE TABLE audit (line text);
+    CREATE TRIGGER added AFTER INSERT ON wallets FOR EACH ROW INSERT INTO audit VALUES (NEW.id % 900);
+    CREATE TRIGGER altered AFTER UPDATE ON wallets FOR EACH ROW INSERT INTO audit VALUES ('changed');
+    INSERT INTO people (name, weight, token) SELECT concat('u', n), n / 3, X'00ff' FROM {numbers};
+    INSERT INTO wallets SELECT n, concat('u', n), 0 FROM {numbers};
+    INSERT INTO events SELECT n, now(6), '[1]' FROM {numbers}
+"""
+RANDOM_STATEMENTS = [
+    "UPDATE people SET name = concat(name, '''é{b}') WHERE name = 'u{a}'",
+    "UPDATE people SET name = 'U{a}' WHERE name = 'u{a}'",
+    "UPDATE people SET token = 'http://127.0.0.1:{b}', weight = 0.1 * {b} WHERE name = 'u{a}'",
+    "DELETE FROM people WHERE name = 'u{a}'",
+    "REPLACE INTO people (name) VALUES ('u{a}')",
+    "UPDATE wallets SET sum = {b} WHERE id <= {a}",
+    "INSERT INTO wallets VALUES (9000 + {a}, NULL, {b})",
+    "UPDATE events SET id = id + 9000 + {b} WHERE id = {a}",
+    "SET time_zone = '+09:00'; DELETE FROM events WHERE id = {a}",
+    "BEGIN; DELETE FROM wallets WHERE id = {a}; ROLLBACK",
+    "DELETE FROM audit WHERE line = '{a}' LIMIT 1",
+    "TRUNCATE audit",
+    "ALTER TABLE events TRUNCATE PARTITION p1",
+    "CREATE TABLE tenant_{a} (id serial); CREATE VIEW view_{a} AS SELECT * FROM tenant_{a}",
+    "CREATE PROCEDURE p{a}() SELECT 1; CREATE INDEX i{a} ON wallets (sum)",
+    "ALTER TABLE people ADD extra_{a} int",
+]
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_random_statements_are_undone(cluster: Cluster, size: int, seed: int) -> None:
+    url = cluster.mysql.url
+
+    def run(script: str) -> None:
+        with suppress(pymysql.IntegrityError):
+            execute(url, script).close()
+
+    def dump() -> Counter[str]:
+        """Return the server's own definitions, and all rows."""
+        lines: Counter[str] = Counter()
+        with closing(execute(url, "DO 0")) as connection, connection.cursor() as cursor:
+            cursor.execute("SHOW TABLES")
+            names = [name for (name,) in cursor.fetchall()]
+            queries = [query for name in names for query in (f"SHOW CREATE TABLE {name}", f"SELECT * FROM {name}")]
+            queries.append("SELECT trigger_name, TRIM(';' FROM action_statement) FROM information_schema.triggers")
+            queries.append("SELECT routine_name FROM information_schema.routines")
+            for query in queries:
+                cursor.execute(query)
+                lines.update(f"{query} {row}" for row in cursor.fetchall())
+        return lines
+
+    cluster.mysql.reset()
+    numbers = f"JSON_TABLE('{list(range(size))}', '$[*]' COLUMNS (n FOR ORDINALITY)) AS numbers"
+    run(RANDOM_SCHEMA.format(numbers=numbers))
+    check_restores(MySqlStore(url), RANDOM_STATEMENTS, run, dump, seed)
+
+
+@pytest.mark.parametrize("cluster", ["mariadb"], indirect=True)
+def test_a_value_of_more_than_half_a_packet_is_restored(url: str) -> None:
+    execute(url, "CREATE TABLE files (n int, content longblob) SELECT 0 AS n, repeat('x', 9000000) AS content").close()
+    update = "UPDATE files SET n = length(content) + @@max_allowed_packet"
+    assert changes(lambda: MySqlStore(url), lambda: execute(url, update).close())[0].endswith("25777216, expected 0")
 
 
 def test_a_query_locks_the_gap_where_a_restore_has_deleted_a_row(url: str) -> None:

@@ -34,6 +34,22 @@ def test_a_search_of_the_recording_finds_the_bug_that_the_baseline_knows(tmp_pat
     assert "1 known" in explore(scenario, 0, "--jobs=1", *files)
 
 
+@pytest.mark.slow
+def test_a_recording_of_a_large_table_replays_on_a_server_with_other_rows(tmp_path: Path) -> None:
+    shutil.copy(STORED / "likes.py", tmp_path)
+    (tmp_path / "schema.sql").write_text(
+        "create table posts (id int primary key, likes int, salt float8, at timestamptz);"
+        "insert into posts select n, 0, random(), now() from generate_series(1, 5000) n"
+    )
+    scenario = tmp_path / "likes.toml"
+    scenario.write_text(
+        f'{QUICK}services = ["postgres"]\nschema = "psql -f schema.sql"\n'
+        'traffic = "curl -fsS -XPOST $WEB/posts/4321/likes"\n[apps]\nweb = "python likes.py $PORT"\n'
+    )
+    for options in (), (f"--recording={archive.default_path(scenario)}",):
+        assert "posts (id=4321): likes is 1, expected 2" in explore(scenario, 1, "--jobs=1", *options)
+
+
 def test_a_newer_recording_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "newer.recording"
     path.write_bytes(gzip.compress(msgpack.packb(["quorate recording 99", "another layout"])))

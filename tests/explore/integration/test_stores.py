@@ -5,6 +5,7 @@ import pickle
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from urllib.parse import urlsplit
 
 import consul
 import psycopg
@@ -13,6 +14,7 @@ import redis
 from confluent_kafka import Producer
 from kazoo.client import KazooClient
 from tests.support.clusters import running_cluster
+from tests.support.fault_policies import through_proxy
 from tests.support.limits import TIMEOUT_S
 
 from quorate.explore.common.footprints import ForeignKey
@@ -26,6 +28,7 @@ from quorate.explore.services.redis import RedisStore
 from quorate.explore.services.store import SqlStore, Store, StoreBusyError
 from quorate.explore.services.store_set import PlacedStore, StoreSet
 from quorate.explore.services.zookeeper import ZooKeeperStore
+from quorate.faults.policy import Exchange, FaultPolicy
 from quorate.testing import Cluster, Kafka, Registry, ZooKeeper
 
 pytestmark = pytest.mark.slow
@@ -158,6 +161,60 @@ def test_postgres_spares_the_tables_in_which_processes_register(database: str) -
 
     with psycopg.connect(database, autocommit=True) as connection:
         asyncio.run(run(connection.execute))
+
+
+def test_postgres_names_what_it_cannot_restore(database: str) -> None:
+    async def run(execute: Callable[[bytes], object]) -> None:
+        execute(b"CREATE TABLE orders (id int, note text); CREATE TABLE old (id int PRIMARY KEY)")
+        stores = StoreSet()
+        stores.servers.append(PlacedStore("postgres", PostgresStore(database)))
+        try:
+            await stores.keep_schemas()
+            execute(b"ALTER TABLE orders DROP note; DROP TABLE old; CREATE TABLE new (id serial PRIMARY KEY)")
+            found = {each.fields["object"] for each in await stores.read()}
+            assert found == {"table public.new", "sequence public.new_id_seq"}
+            assert set(stores.gaps) == {"column note on public.orders", "table public.old"}
+        finally:
+            await stores.servers[0].store.close()
+
+    with psycopg.connect(database, autocommit=True) as connection:
+        asyncio.run(run(connection.execute))
+
+
+def test_postgres_receives_the_committed_notifications_that_no_app_does(database: str) -> None:
+    store = PostgresStore(database)
+
+    class Watcher(FaultPolicy):
+        keeps_values = True
+
+        def arrived(self, exchange: Exchange) -> None:
+            store.observe(exchange.request)
+
+    def client(port: int) -> None:
+        with psycopg.connect(database, port=port, autocommit=True) as connection:
+            connection.execute("NOTIFY Orders, '1'")
+            connection.execute("SELECT pg_notify(%s, (1 + 1)::text)", ["Paid"])
+            connection.execute("BEGIN; NOTIFY orders, '3'; ROLLBACK")
+            connection.execute("LISTEN jobs; NOTIFY jobs")
+
+    through_proxy("postgres", urlsplit(database).netloc.rpartition("@")[2], client, Watcher())
+    try:
+        messages = [(each.resource, each.fields["message"]) for each in store.take_messages()]
+        assert messages == [("orders", "1"), ("Paid", "2")]
+    finally:
+        asyncio.run(store.close())
+
+
+def test_a_hyperloglog_is_compared_by_its_members(with_redis: Cluster) -> None:
+    address = with_redis.redis.addresses[0]
+    with closing(redis.Redis.from_url(f"redis://{address}")) as client:
+        client.pfadd("sparse", "ann", "bob")
+        client.pfadd("other", "ann", "eve")
+        client.config_set("hll-sparse-max-bytes", "0")
+        client.pfadd("dense", "bob", "ann")
+        assert client.pfcount("dense") == 2
+    values = {each.resource: each.fields for each in asyncio.run(RedisStore(address).read())}
+    assert values["dense"] == values["sparse"] != values["other"]
 
 
 def test_redis(with_redis: Cluster) -> None:

@@ -36,6 +36,16 @@ def test_the_data_must_be_that_of_a_serial_run(observation: Observation, expecte
     assert signature(checker, observation) == expected
 
 
+def test_the_order_of_a_list_counts_if_the_application_rearranges_it() -> None:
+    def songs(order: str, *, is_ordered: bool = True) -> list[DataEntry]:
+        return [replace(key("songs", member=song), is_ordered=is_ordered) for song in order]
+
+    checker = trained([], [run("move", *songs("abc", is_ordered=False))])
+    assert signature(checker, run("move", *songs("abc"))) is None
+    assert signature(checker, run("move", *songs("acb"))) == "changed songs.member"
+    assert signature(checker, run("move", *songs("acb", is_ordered=False))) is None
+
+
 def test_ignore_takes_resources_columns_and_payloads() -> None:
     checker = trained([NEW], [run("pay", PAID, MAIL)], ignore=["log_*", "orders.paid", "POST /mail.body"])
     assert signature(checker, run("pay", NEW, row("log_1"), call("POST", "/mail", A, b"to=bob"))) is None

@@ -4,7 +4,7 @@
 code outside this package must take the time from the event loop.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
@@ -125,7 +125,7 @@ class Servers(Protocol):
     def can_rewind(self) -> bool: ...
 
     @property
-    def gaps(self) -> Sequence[str]: ...
+    def gaps(self) -> Iterable[str]: ...
 
     async def catalog(self) -> Catalog: ...
     async def read(self) -> Sequence[DataEntry]: ...

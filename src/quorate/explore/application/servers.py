@@ -1,8 +1,9 @@
 """The temporary cluster of one runner: its data, and the variables that lead to it."""
 
 import asyncio
+import json
 import logging
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -99,11 +100,13 @@ class LocalServers:
         """The addresses that lead to the servers in a private network."""
         self.gateways: dict[Address, Gateway] = {}
         self.has_started_apps: Callable[[], bool] = lambda: False
+        self._accepted: Collection[str] = ()
         self._stores = StoreSet()
         self._stores.servers.append(PlacedStore("messages", self.messages))
 
     async def connect(self, scenario: Scenario) -> None:
         """Wait for the servers, and create the topics."""
+        self._accepted = scenario.accept
         for route in scenario.routes:
             self._recorder.respond(route.method, route.path, HttpResponse(route.status, route.body.encode()))
         self.http = await self._recorder.start()
@@ -199,11 +202,15 @@ class LocalServers:
                 each.store.observe(request)
 
     @property
-    def gaps(self) -> list[str]:
+    def gaps(self) -> Iterator[str]:
         """A description of each thing that the apps have done, and that is not compared or not restored."""
-        return self._stores.gaps
+        for subject, text in self._stores.gaps.items():
+            line = f"gap | data | {subject}"
+            if line not in self._accepted:
+                yield f"{text} If that does not matter, set accept = {json.dumps([line], ensure_ascii=False)}."
 
     async def save(self) -> Snapshot:
+        await self._stores.take_baselines()
         await self._stores.keep_schemas()
         return Snapshot(await self._stores.save(), self.ports, self._clocks.unix_time() if self._clocks else 0.0)
 

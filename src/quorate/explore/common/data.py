@@ -55,6 +55,8 @@ class DataEntry:
     """The part of ``resource`` that names the server or database. It is empty for the first one of each kind."""
     is_context: bool = field(default=False, compare=False)
     """Whether this unchanged row of a large table is included only because another run has changed it."""
+    is_ordered: bool = field(default=False, compare=False)
+    """Whether this is a member of a list whose order the application has chosen. The data has them in that order."""
 
     def __hash__(self) -> int:
         return self._hash

@@ -30,6 +30,7 @@ from quorate.explore.common.data import (
     differing_fields,
 )
 from quorate.explore.judge.hidden_values import wrong_references, wrong_times
+from quorate.explore.judge.list_order import wrong_orders
 from quorate.explore.judge.noise import (
     Groups,
     Noise,
@@ -159,7 +160,7 @@ class Checker:
         (began, ended), (serial_began, serial_ended) = observation.period, serial.period
         earliest, latest = began - serial_ended, ended - serial_began + self.clock_shift
         distant, nearby = wrong_times(hidden[0], hidden[1], earliest, latest)
-        return wrong_references(*hidden) + distant, nearby
+        return wrong_references(*hidden) + distant + wrong_orders(compared[0], compared[1], self.noise), nearby
 
     # ---- Responses
 

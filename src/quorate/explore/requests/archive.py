@@ -22,8 +22,10 @@ from quorate.explore.requests.kinds import Contender, RecordedTraffic, RequestKi
 from quorate.explore.requests.references import Column, Reference, Slot
 
 _NAME: Final = "quorate recording "
-_VERSION: Final = 3
+_VERSION: Final = 4
 _FORMAT: Final = f"{_NAME}{_VERSION}"
+_READABLE: Final = (f"{_NAME}3", _FORMAT)
+"""Version 3 has every table whole, as version 4 has the small ones."""
 
 
 def default_path(scenario: Path) -> Path:
@@ -65,7 +67,7 @@ def read(path: Path) -> RecordedTraffic:
         found_format, *parts = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
         formats.check_version(str(path), int(found_format.removeprefix(_NAME)), _VERSION)
         fields, contents = parts
-        if found_format != _FORMAT:
+        if found_format not in _READABLE:
             raise ValueError(found_format)
         kinds = [_kind(kind, contents) for kind in fields["kinds"]]
         return RecordedTraffic(**fields | {"kinds": kinds})

@@ -143,7 +143,8 @@ class LargeTable:
 
         By default, these are the rows with a local port, which must be replaced when another runner restores them.
         """
-        buckets, volatile = [], []
+        buckets = []
+        volatile: list[KeyedRow] = []
         for index in range(_BUCKETS):
             stable: list[KeyedRow] = []
             for pair in scan.take(index):

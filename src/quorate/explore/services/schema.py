@@ -38,11 +38,10 @@ def new_entries(kept: Schema, present: Schema) -> list[DataEntry]:
     return [DataEntry(EntryKind.ROW, _RESOURCE, {"object": name}, ("object",)) for name in new_objects(kept, present)]
 
 
-def schema_gaps(kept: Schema, present: Schema) -> list[str]:
+def schema_gaps(kept: Schema, present: Schema) -> dict[str, str]:
     lost = {name for name, old in kept.items() if name not in present or present[name].definition != old.definition}
-    return [
-        f"The runs after the application had changed or dropped the {name}, which the search cannot restore. "
-        "Move migrations to schema, or skip the request."
+    return {
+        name: f"The runs after the application had changed or dropped the {name}, which the search cannot restore."
         for name in sorted(lost)
         if kept[name].parent not in lost
-    ]
+    }

@@ -33,6 +33,10 @@ class Store(ABC):
     change nothing.
     """
 
+    async def take_baselines(self) -> None:
+        """Begin to track the large tables that are new. ``read`` then shows less of them, so no run may be open."""
+        return
+
     async def save(self) -> Contents:
         """Return the current data for ``restore``. Stores of messages return nothing, because they are not restored."""
         return {}
@@ -54,9 +58,9 @@ class Store(ABC):
         return []
 
     @property
-    def gaps(self) -> Collection[str]:
-        """A description of each thing that the application has done, and that is not compared or not restored."""
-        return ()
+    def gaps(self) -> Mapping[str, str]:
+        """For each kind of data that the application has used, and that is not compared or restored, a description."""
+        return {}
 
     async def mark(self) -> None:
         """Begin a run: ``read`` leaves out all earlier messages."""
@@ -82,17 +86,18 @@ class SqlStore(Store):
     """The tables that ``restore`` leaves alone, because the running processes have registered in them."""
 
     def __init__(self) -> None:
-        self._gaps: set[str] = set()
+        self._gaps: dict[str, str] = {}
         self._kept_schema: Schema | None = None
 
     @property
-    def gaps(self) -> Collection[str]:
-        return sorted(self._gaps)
+    def gaps(self) -> Mapping[str, str]:
+        return self._gaps
 
+    @abstractmethod
     async def schema(self) -> Schema:
         """Return the present definitions. This is fast unless they have changed."""
-        return {}
 
+    @abstractmethod
     async def execute(self, statements: Iterable[str]) -> None:
         """Run statements that drop objects."""
 

@@ -48,15 +48,11 @@ class StoreSet:
         self._new_databases: set[str] = set()
 
     @property
-    def gaps(self) -> list[str]:
-        return [
-            *(gap for each in self.servers for gap in each.store.gaps),
-            *(
-                f"The runs after the application had created the database {name}, which the search only empties. "
-                "Create it in schema."
-                for name in sorted(self._new_databases)
-            ),
-        ]
+    def gaps(self) -> dict[str, str]:
+        gaps = {subject: text for each in self.servers for subject, text in each.store.gaps.items()}
+        for name in sorted(self._new_databases):
+            gaps[f"database {name}"] = f"The runs after the application had created the database {name}, which stays."
+        return gaps
 
     async def _all(self) -> list[PlacedStore]:
         found = list(self.servers)
@@ -88,6 +84,10 @@ class StoreSet:
     async def drop_new_objects(self) -> None:
         for store in (await self._own_databases()).values():
             await store.drop_new_objects()
+
+    async def take_baselines(self) -> None:
+        for each in await self._own():
+            await each.store.take_baselines()
 
     async def save(self) -> dict[str, Contents]:
         return {each.name: await each.store.save() for each in await self._own()}

@@ -1,4 +1,4 @@
-"""The rows of all tables in a MySQL or MariaDB server.
+"""The tables and the definitions in a MySQL or MariaDB server.
 
 Unlike PostgreSQL, these servers cannot switch triggers off for a session. So a restore locks the tables that it
 rewrites, drops their triggers, and creates them again.
@@ -9,29 +9,32 @@ import json
 import re
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, TypeVar
+from functools import partial
+from itertools import chain
+from typing import Final, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from quorate.common.extras import importing
-from quorate.explore.common import payloads
-from quorate.explore.common.data import FIRST_NEW_ID, DataEntry, EntryKind
-from quorate.explore.common.footprints import Catalog, ForeignKey
+from quorate.explore.common.data import FIRST_NEW_ID, DataEntry, joined
+from quorate.explore.common.footprints import Catalog
+from quorate.explore.services.large_table import BASELINE, LargeTable, LargeTables, baseline_of
+from quorate.explore.services.schema import Schema
 from quorate.explore.services.store import DECISION_LOG, Contents, SqlStore, StoreBusyError, StoreError
 
 with importing("mysql", "Searching an application on MySQL or MariaDB"):
     import pymysql
     from pymysql.constants import ER
-    from pymysql.converters import escape_string
+
+from quorate.explore.services.mysql import tables
+from quorate.explore.services.mysql.catalog import Definitions
+from quorate.explore.services.mysql.change_log import ChangeLog, is_large
+from quorate.explore.services.mysql.connection import SESSION, Connection
+from quorate.explore.services.mysql.tables import Table, quoted
 
 _Result = TypeVar("_Result")
 
-_SESSION: Final = """
-    SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', time_zone = '+00:00', foreign_key_checks = 0,
-        sql_safe_updates = 0, lock_wait_timeout = 2, innodb_lock_wait_timeout = 2, wait_timeout = 86400
-"""
 _DETACHED: Final = "SELECT 1 FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id = 0"
 """Lists the transactions that have no connection."""
 _DETACHED_INTERVAL: Final = 0.15
@@ -44,212 +47,74 @@ _PURGE: Final = re.compile(
 _PURGE_INTERVAL: Final = 0.005
 _PURGE_WAIT: Final = 5.0
 """The seconds after which only an open snapshot can still delay the purge. It usually takes less than 0.1 s."""
-_INNODB: Final = (
-    "SELECT table_schema, table_name FROM information_schema.tables WHERE table_schema {} AND engine = 'InnoDB'"
-)
-_OWN_SCHEMAS: Final = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
-_SCHEMA_CHANGES: Final = """
-    SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_create_table', 'Com_alter_table', 'Com_rename_table',
-        'Com_drop_table', 'Com_drop_db')
-"""
-"""Counts the statements that have changed a table's definition. That is much faster than reading the definitions."""
-_TABLES: Final = f"""
-    SELECT table_schema, table_name, table_type FROM information_schema.tables
-    WHERE table_schema {{}} AND table_name NOT IN {DECISION_LOG}
-"""
-"""Lists the application's tables."""
-_COLUMNS: Final = """
-    SELECT table_schema, table_name, column_name, data_type, column_key = 'PRI',
-        coalesce(generation_expression, '') <> '', extra LIKE '%auto_increment%'
-    FROM information_schema.columns WHERE table_schema {} ORDER BY ordinal_position
-"""
-_TRIGGERS: Final = """
-    SELECT trigger_name FROM information_schema.triggers
-    WHERE event_object_schema = '{}' AND event_object_table = '{}' AND event_manipulation <> 'UPDATE'
-    ORDER BY action_order
-"""
-_READERS: Final = """
-    SELECT table_name FROM information_schema.views WHERE table_schema {0}
-    UNION ALL SELECT routine_name FROM information_schema.routines WHERE routine_schema {0}
-"""
-_WRITERS: Final = """
-    SELECT table_name FROM information_schema.views WHERE table_schema {0}
-    UNION ALL SELECT event_object_table FROM information_schema.triggers WHERE event_object_schema {0}
-"""
-_FOREIGN_KEYS: Final = """
-    SELECT rules.table_name, rules.referenced_table_name, delete_rule NOT IN ('RESTRICT', 'NO ACTION'),
-        IF(update_rule IN ('RESTRICT', 'NO ACTION'), NULL, lower(referenced_column_name))
-    FROM information_schema.referential_constraints AS rules
-        JOIN information_schema.key_column_usage USING (constraint_schema, constraint_name)
-    WHERE constraint_schema {} AND referenced_column_name IS NOT NULL
-"""
-"""Lists each column of each foreign key."""
-_UNIQUE: Final = """
-    SELECT table_name, column_name FROM information_schema.columns WHERE table_schema {} AND column_key = 'UNI'
-"""
-_NONTRANSACTIONAL: Final = """
-    SELECT table_name FROM information_schema.tables
-    WHERE table_schema {} AND engine IN ('MyISAM', 'MRG_MyISAM', 'Aria', 'MEMORY', 'CSV')
-"""
-_BINARY_TYPES: Final = ("binary", "blob", "bit", "vector", "geometry", "point", "linestring", "polygon", "collection")
-"""The endings of the types whose values are not text."""
-_STATEMENT_BYTES: Final = 1 << 20
-_UUID_BYTES: Final = 16
-
-
-def _quoted(name: str) -> str:
-    return "`" + name.replace("`", "``") + "`"
-
-
-class _Column(NamedTuple):
-    name: str
-    type: str
-    is_key: bool
-    is_generated: bool
-    is_auto_increment: bool
-
-    @property
-    def is_binary(self) -> bool:
-        return self.type.endswith(_BINARY_TYPES)
-
-    @property
-    def expression(self) -> str:
-        """The SQL expression that reads the column as hexadecimal, or as a hyphen for NULL.
-
-        A FLOAT is converted to DOUBLE first, because its text would have only six digits.
-        """
-        value = _quoted(self.name) + (" + 0e0" if self.type == "float" else "")
-        encoded = f"CAST({value} AS BINARY)" if self.is_binary else f"CONVERT({value} USING utf8mb4)"
-        return f"IFNULL(HEX({encoded}), '-')"
-
-    def decode(self, value: bytes) -> object:
-        if self.type == "bit":
-            return int.from_bytes(value)
-        is_uuid = self.type.endswith("binary") and len(value) == _UUID_BYTES
-        return value.hex() if is_uuid else value
-
-    def literal(self, saved: str | None) -> str:
-        if saved is None:
-            return "NULL"
-        return f"X'{saved.encode(errors='surrogateescape').hex()}'" if self.is_binary else f"'{escape_string(saved)}'"
-
-
-class _Table(NamedTuple):
-    schema: str
-    name: str
-    resource: str
-    type: str
-    columns: tuple[_Column, ...]
-
-    @property
-    def identifier(self) -> str:
-        return f"{_quoted(self.schema)}.{_quoted(self.name)}"
-
-    @property
-    def imitates_sequence(self) -> bool:
-        """Whether this is the table that Hibernate uses in place of a sequence, which MySQL lacks."""
-        return [column.name for column in self.columns] == ["next_val"]
-
-    @property
-    def has_data(self) -> bool:
-        return self.type in ("BASE TABLE", "SYSTEM VERSIONED") and not self.imitates_sequence
-
-
-def _values(row: str) -> list[bytes | None]:
-    return [None if value == "-" else bytes.fromhex(value) for value in row.split(",")]
-
-
-@lru_cache(maxsize=1 << 16)
-def _entry(table: _Table, row: str) -> DataEntry:
-    """Parse a row. The result is cached, because most rows are the same in every run."""
-    fields = {}
-    for column, value in zip(table.columns, _values(row), strict=True):
-        fields.update(payloads.fields(column.name, None if value is None else column.decode(value)))
-    primary_key = tuple(column.name for column in table.columns if column.is_key)
-    return DataEntry(EntryKind.ROW, table.resource, fields, primary_key)
-
-
-@lru_cache(maxsize=1 << 10)
-def _dump(table: _Table, rows: tuple[str, ...]) -> bytes:
-    """Return a table's content as JSON. The column names are included, so it still loads after a column is added."""
-    texts = [
-        [None if value is None else value.decode(errors="surrogateescape") for value in _values(row)] for row in rows
-    ]
-    return json.dumps([[column.name for column in table.columns], *texts]).encode() if rows else b""
-
-
-def _inserts(table: _Table, content: bytes) -> Iterator[str]:
-    """Yield the statements that load a result of ``_dump``."""
-    names, *rows = json.loads(content) if content else [[]]
-    columns = {names.index(each.name): each for each in table.columns if each.name in names and not each.is_generated}
-    start = f"INSERT INTO {table.identifier} ({', '.join(_quoted(each.name) for each in columns.values())}) VALUES "
-    values = ""
-    for row in rows:
-        values += f"({', '.join(column.literal(row[index]) for index, column in columns.items())}),"
-        if len(values) > _STATEMENT_BYTES or row is rows[-1]:
-            yield start + values.removesuffix(",")
-            values = ""
-
-
-@lru_cache
-def _select_all(tables: tuple[_Table, ...]) -> str:
-    return " UNION ALL ".join(
-        f"SELECT {index}, CONCAT_WS(',', {', '.join(one.expression for one in table.columns)}) FROM {table.identifier}"
-        for index, table in enumerate(tables)
-    )
 
 
 class MySqlStore(SqlStore):
-    """The tables in all databases of a server. With ``only_named``, only the database in the URL is used.
+    """The tables in all databases of a server. With ``only_named``, only the database in the URL is read.
 
-    ``restore`` needs an administrator's privileges.
+    Otherwise, the store needs an administrator's privileges.
     """
 
     def __init__(self, url: str, *, only_named: bool = False) -> None:
         super().__init__()
-        self._url = urlsplit(url)
-        self._database = unquote(self._url.path[1:])
-        self._schemas = f"= '{escape_string(self._database)}'" if only_named else _OWN_SCHEMAS
-        self._connection: pymysql.Connection[Any] | None = None
+        self._connection = Connection(url, is_admin=not only_named)
+        self._execute = self._connection.execute
         self._lock = threading.Lock()
         """Protects the connection, which the thread of a cancelled call may still be using."""
-        self._schema_changes: object = None
-        self._known_tables: list[_Table] = []
-        self._innodb_tables: set[tuple[str, ...]] = set()
+        self._definitions = Definitions(self._connection, unquote(urlsplit(url).path[1:]), only_named=only_named)
+        self._large = LargeTables()
+        self._measured: set[Table] = set()
+        """The tables that ``take_baselines`` has found small or large."""
 
     async def catalog(self) -> Catalog:
-        return await self._run("read", self._catalog)
+        return await self._run("read", lambda: self._definitions.catalog)
+
+    async def schema(self) -> Schema:
+        return await self._run("read", lambda: self._definitions.schema)
+
+    async def execute(self, statements: Iterable[str]) -> None:
+        def execute_all() -> None:
+            self._roll_back_prepared()
+            for statement in statements:
+                self._execute(statement)
+
+        await self._run("restore", execute_all)
 
     async def advance_sequences(self) -> None:
         await self._run("restore", self._advance_sequences)
 
     async def clear_decision_log(self) -> None:
         def clear() -> None:
-            tables = (
-                f"SELECT table_schema, table_name FROM information_schema.tables WHERE table_name IN {DECISION_LOG}"
-            )
-            for schema, name in self._execute(tables):
-                self._execute(f"DELETE FROM {_quoted(schema)}.{_quoted(name)}")
+            query = f"SELECT table_schema, table_name FROM information_schema.tables WHERE table_name IN {DECISION_LOG}"
+            for schema, name in self._execute(query):
+                self._execute(f"DELETE FROM {quoted(schema)}.{quoted(name)}")
 
         await self._run("restore", clear)
 
+    async def take_baselines(self) -> None:
+        await self._run("save", self._take_baselines)
+
     async def save(self) -> Contents:
-        tables = await self._run("save", self._rows)
-        return {table.resource: _dump(table, rows) for table, rows in tables.items() if rows}
+        return await self._run("save", self._save)
 
     async def restore(self, contents: Contents) -> None:
         await self._run("restore", partial(self._restore, contents))
 
-    async def read(self) -> list[DataEntry]:
-        tables = await self._run("read", self._rows)
-        return [_entry(table, row) for table, rows in tables.items() for row in rows]
+    async def read(self) -> Sequence[DataEntry]:
+        return await self._run("read", self._read)
 
     async def close(self) -> None:
-        await self._run("close", self._disconnect)
+        def disconnect() -> None:
+            with self._lock:
+                self._definitions.forget()
+                self._connection.close()
+
+        await asyncio.to_thread(disconnect)
 
     async def _run(self, verb: str, work: Callable[[], _Result]) -> _Result:
         def locked() -> _Result:
             with self._lock:
+                self._definitions.refresh()
                 return work()
 
         try:
@@ -261,79 +126,90 @@ class MySqlStore(SqlStore):
                 raise StoreBusyError(f"cannot {verb} the data in MySQL: the application is writing") from error
             raise StoreError(f"cannot {verb} the data in MySQL: {error.args[-1]}") from error
 
-    # ---- In the thread
+    # ---- Saving and reading, in the thread
 
-    def _execute(self, statement: str) -> Sequence[tuple[Any, ...]]:
-        if self._connection is None:
-            url = self._url
-            self._connection = pymysql.connect(
-                host=url.hostname,
-                port=url.port or 3306,
-                user=unquote(url.username or ""),
-                password=unquote(url.password or "").encode(),
-                ssl_disabled=True,
-                autocommit=True,
-                init_command=_SESSION,
-            )
-            self._execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
-        with self._connection.cursor() as cursor:
-            cursor.execute(statement)
-            return list(cursor.fetchall())
+    def _save(self) -> Contents:
+        small, large = self._catch_up()
+        contents = {table.resource: tables.dump(table, rows) for table, rows in small.items() if rows}
+        for table, tracked in large.items():
+            contents |= tracked.save(table.resource)
+        return contents
 
-    def _disconnect(self) -> None:
-        connection, self._connection, self._schema_changes = self._connection, None, None
-        if connection is not None:
-            connection.close()
+    def _read(self) -> Sequence[DataEntry]:
+        small, large = self._catch_up()
+        entries = [tables.entry(table, row) for table, rows in small.items() for row in rows]
+        return joined([entries, *(tracked.entries(partial(_parse, table)) for table, tracked in large.items())])
 
-    def _list(self, query: str) -> Sequence[tuple[Any, ...]]:
-        return self._execute(query.format(self._schemas))
+    @property
+    def _tables(self) -> list[Table]:
+        return [table for table in self._definitions.tables if table.has_data]
 
-    def _catalog(self) -> Catalog:
-        return Catalog(
-            indirect_readers=frozenset(name for (name,) in self._list(_READERS)),
-            indirect_writers=frozenset(name for (name,) in self._list(_WRITERS)),
-            foreign_keys=tuple(
-                ForeignKey(child, parent, bool(cascades), frozenset([followed] if followed else ()))
-                for child, parent, cascades, followed in self._list(_FOREIGN_KEYS)
-            ),
-            nontransactional=frozenset(name for (name,) in self._list(_NONTRANSACTIONAL)),
-            columns=frozenset(" ".join(row[1:4]) for row in self._list(_COLUMNS)),
-            unique=frozenset((table, name) for table, name in self._list(_UNIQUE)),
-        )
+    def _log(self, table: Table) -> ChangeLog:
+        return ChangeLog(self._connection, table, self._definitions.cascade_sources(table))
 
-    def _tables(self) -> list[_Table]:
-        changes = self._execute(_SCHEMA_CHANGES)
-        if changes != self._schema_changes:
-            columns: dict[tuple[str, str], list[_Column]] = {}
-            for schema, name, *column in self._list(_COLUMNS):
-                columns.setdefault((schema, name), []).append(_Column(*column))
-            self._known_tables = [
-                _Table(
-                    schema,
-                    name,
-                    name if schema == self._database else f"{schema}.{name}",
-                    kind,
-                    (*columns[schema, name],),
-                )
-                for schema, name, kind in sorted(self._list(_TABLES))
-                if (schema, name) in columns
-            ]
-            self._innodb_tables = set(self._list(_INNODB))
-            self._schema_changes = changes
-        return self._known_tables
+    def _log_version(self, log: ChangeLog) -> object:
+        """Return a value that changes if the log may have missed a write, or None if it lacks a trigger."""
+        is_installed = log.triggers.keys() <= self._definitions.own_triggers
+        return self._definitions.unlogged_writes if is_installed else None
 
-    def _rows(self) -> Mapping[_Table, tuple[str, ...]]:
+    def _install_log(self, table: Table) -> ChangeLog:
+        log = self._log(table)
+        log.uninstall(self._definitions.own_triggers)
+        log.install()
+        self._definitions.refresh()
+        return log
+
+    def _take_baselines(self) -> None:
+        for table in [table for table in self._tables if table not in self._measured]:
+            self._large.current.pop(table.resource, None)
+            if is_large(self._connection, table):
+                try:
+                    log = self._install_log(table)
+                except pymysql.OperationalError as error:
+                    if error.args[0] != ER.LOCK_WAIT_TIMEOUT:
+                        raise
+                    continue  # An open transaction has used the table. It is read whole until the next attempt.
+                tracked = LargeTable.of_scan(log.scan(), table.layout)
+                tracked.version = self._log_version(log)
+                self._large.add(table.resource, tracked)
+            self._measured.add(table)
+
+    def _catch_up(self) -> tuple[Mapping[Table, tuple[str, ...]], Mapping[Table, LargeTable]]:
+        """Return the rows of the small tables, and the large tables after noting their changes."""
+        large = {}
+        for table in self._tables:
+            tracked = self._large.current.get(table.resource)
+            if tracked and tracked.baseline.layout == table.layout:
+                large[table] = tracked
+        small = tuple(table for table in self._tables if table not in large)
+        if not large:
+            return self._rows(small), large
+        logs = {table: self._log(table) for table in large}
+        self._execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")  # All tables are then read at one moment.
+        self._execute("BEGIN")
+        try:
+            numbers = {table: log.catch_up(large[table], self._log_version(log)) for table, log in logs.items()}
+            rows = self._rows(small)
+        finally:
+            self._execute("COMMIT")
+        for table, log in logs.items():
+            log.remove(numbers[table])
+        return rows, large
+
+    def _rows(self, small: tuple[Table, ...]) -> Mapping[Table, tuple[str, ...]]:
         """Return the rows of each table. One statement reads them all, so they are from one moment."""
-        tables = tuple(table for table in self._tables() if table.has_data)
-        rows: list[list[str]] = [[] for _ in tables]
-        for index, row in self._execute(_select_all(tables)) if tables else ():
+        rows: list[list[str]] = [[] for _ in small]
+        for index, row in self._execute(tables.select_all(small)) if small else ():
             if row is None:
-                raise StoreError(f"cannot read {tables[index].resource}: a row is too large for max_allowed_packet")
+                raise StoreError(f"cannot read {small[index].resource}: a row is too large for max_allowed_packet")
             rows[index].append(row)
-        return {table: tuple(sorted(found)) for table, found in zip(tables, rows, strict=True)}
+        return {table: tuple(sorted(found)) for table, found in zip(small, rows, strict=True)}
+
+    # ---- Restoring, in the thread
 
     def _advance_sequences(self) -> None:
-        for number, table in enumerate(self._tables()):
+        _, large = self._catch_up()
+        for number, table in enumerate(self._definitions.tables):
             first = FIRST_NEW_ID + number % 1000 * 100_000
             has_wide_counter = any(each.is_auto_increment and each.type in ("int", "bigint") for each in table.columns)
             if table.type == "SEQUENCE":
@@ -342,6 +218,9 @@ class MySqlStore(SqlStore):
                 self._execute(f"UPDATE {table.identifier} SET next_val = GREATEST(next_val, {first})")
             elif table.has_data and has_wide_counter:
                 self._execute(f"ALTER TABLE {table.identifier} AUTO_INCREMENT = {first}")
+        self._definitions.refresh()
+        for table, tracked in large.items():  # These ALTER TABLE statements have changed no row.
+            tracked.version = self._log_version(self._log(table))
 
     def _roll_back_prepared(self) -> None:
         """End the prepared transactions. They outlive their process, and their locks would block the next runs."""
@@ -359,27 +238,58 @@ class MySqlStore(SqlStore):
 
     def _restore(self, contents: Contents) -> None:
         self._roll_back_prepared()
-        present = self._rows()
-        changed = [
-            table
-            for table, rows in present.items()
-            if _dump(table, rows) != contents.get(table.resource, b"") and table.resource not in self.spared_tables
-        ]
-        if not changed:
-            return
+        for table in self._tables:
+            if table.resource not in self.spared_tables:
+                self._load_baseline(table, contents)
+        small, large = self._catch_up()
+        statements: dict[Table, Iterable[str]] = {}
+        for table, rows in small.items():
+            content = contents.get(table.resource, b"")
+            if table.resource not in self.spared_tables and tables.dump(table, rows) != content:
+                statements[table] = tables.reload(table, content)
+        rewritten = {}
+        for table, tracked in large.items():
+            if table.resource not in self.spared_tables and (writes := tracked.writes_for(contents[table.resource])):
+                statements[table], rewritten[tracked] = self._log(table).rewrite(writes), writes
+        if statements:
+            commit_number = self._write(statements)
+            for tracked, writes in rewritten.items():
+                tracked.note(writes, [(key, row) for key, some in writes.items() for row in some])
+            if any(table.engine == "InnoDB" and (table in large or small[table]) for table in statements):
+                self._wait_for_purge(commit_number)
+
+    def _load_baseline(self, table: Table, contents: Contents) -> None:
+        """Make a table large just if it is large in ``contents``, with the same baseline."""
+        name = table.resource
+        if name + BASELINE not in contents:
+            self._large.current.pop(name, None)
+        elif baseline_of(contents[name + BASELINE]).layout != table.layout:
+            raise StoreError(f"cannot restore the data in MySQL: the columns of {name} have changed")
+        elif baseline := self._large.needs_loading(name, contents):
+            self._large.current.pop(name, None)
+            self._log(table).uninstall(self._definitions.own_triggers)
+            self._definitions.refresh()
+            rows = (json.loads(row) for _, row in baseline)
+            self._write({table: chain(tables.reload(table, b""), tables.inserts(table, rows))})
+            self._install_log(table)
+            self._large.loaded(name, baseline)
+        elif self._log_version(self._log(table)) is None:  # The application has replaced a table.
+            self._install_log(table)
+            self._large.current[name].version = None
+
+    def _write(self, statements: Mapping[Table, Iterable[str]]) -> int:
+        """Run each table's statements in one transaction, without its triggers. Return a number for the commit."""
         with ExitStack() as undo:
             self._execute("SET autocommit = 0")  # Avoid BEGIN, which would release the locks on the tables.
             undo.callback(self._execute, "SET autocommit = 1")
-            self._drop_triggers(changed, undo)
+            self._drop_triggers(statements, undo)
             undo.callback(self._execute, "ROLLBACK")
-            for table in changed:
-                self._execute(f"DELETE FROM {table.identifier}")
-                for statement in _inserts(table, contents.get(table.resource, b"")):
-                    self._execute(statement)
+            for statement in chain.from_iterable(statements.values()):
+                self._execute(statement)
             commit_number = int(self._purge_status()["next"])
             self._execute("COMMIT")
-        if any(present[table] and (table.schema, table.name) in self._innodb_tables for table in changed):
-            self._wait_for_purge(commit_number)
+        self._definitions.skip_own_changes()
+        return commit_number
 
     def _purge_status(self) -> re.Match[str]:
         status = _PURGE.search(self._execute("SHOW ENGINE INNODB STATUS")[0][2])
@@ -400,21 +310,24 @@ class MySqlStore(SqlStore):
             time.sleep(_PURGE_INTERVAL)
         raise StoreBusyError("cannot restore the data in MySQL: the application keeps a transaction open")
 
-    def _drop_triggers(self, tables: Collection[_Table], undo: ExitStack) -> None:
-        triggers = [
-            (_quoted(table.schema), _quoted(name))
-            for table in tables
-            for (name,) in self._execute(_TRIGGERS.format(escape_string(table.schema), escape_string(table.name)))
-        ]
+    def _drop_triggers(self, written: Collection[Table], undo: ExitStack) -> None:
+        names = [trigger for table in written for trigger in self._definitions.restore_triggers(table)]
+        if self._definitions.own_triggers.issuperset(names):
+            return
+        # The search's own triggers go too, because MariaDB may refuse them their log while tables are locked.
+        triggers = [(quoted(schema), quoted(name)) for schema, name in names]
         definitions = [self._execute(f"SHOW CREATE TRIGGER {schema}.{name}")[0] for schema, name in triggers]
-        if triggers:
-            self._execute("LOCK TABLES " + ", ".join(f"{table.identifier} WRITE" for table in tables))
-            undo.callback(self._execute, "UNLOCK TABLES")
+        self._execute("LOCK TABLES " + ", ".join(f"{table.identifier} WRITE" for table in written))
+        undo.callback(self._execute, "UNLOCK TABLES")
         # Triggers fire in the order of their creation, and ``undo`` works backwards.
         for (schema, name), (_, mode, statement, *_) in reversed([*zip(triggers, definitions, strict=True)]):
             self._execute(f"DROP TRIGGER {schema}.{name}")
             undo.callback(self._create_trigger, schema, mode, statement)
 
     def _create_trigger(self, schema: str, mode: str, statement: str) -> None:
-        for step in (f"USE {schema}", f"SET sql_mode = '{mode}'", statement, _SESSION):
+        for step in (f"USE {schema}", f"SET sql_mode = '{mode}'", statement, SESSION):
             self._execute(step)
+
+
+def _parse(table: Table, row: str) -> list[DataEntry]:
+    return [tables.entry_of_texts(table, json.loads(row))]

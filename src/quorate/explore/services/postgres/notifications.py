@@ -58,13 +58,13 @@ class Listener:
         self._notifications: list[psycopg.Notify] = []
 
     @property
-    def gaps(self) -> list[str]:
+    def gaps(self) -> dict[str, str]:
         if self._received_by_apps:  # These are presumably the computed channels.
-            return []
-        return [
-            f"The notifications of {sender}, because the name of their channel is computed on the server."
+            return {}
+        return {
+            sender: f"The notifications of {sender}, because the name of their channel is computed on the server."
             for sender in sorted(self._opaque_senders)
-        ]
+        }
 
     def learn_functions(self, functions: Iterable[tuple[str, str]]) -> None:
         for name, source in functions:

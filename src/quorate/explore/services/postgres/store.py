@@ -1,6 +1,7 @@
 """The state of a PostgreSQL database: its tables, materialized views, large objects, definitions and notifications."""
 
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+from collections import ChainMap
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, NamedTuple
 
@@ -57,7 +58,7 @@ class PostgresStore(SqlStore):
         """For each small table, the version that was last saved or restored."""
         self._large = LargeTables()
         self._measured: set[tuple[int, str]] = set()
-        """The OID and the layout of each table that ``save`` has found small or large."""
+        """The OID and the layout of each table that ``take_baselines`` has found small or large."""
         self._first_saved: Contents | None = None
 
     async def other_databases(self) -> Mapping[str, SqlStore]:
@@ -111,7 +112,8 @@ class PostgresStore(SqlStore):
             self._listener.observe(request)
             written = [name for names in request.names.values() for name in names] if request.write else []
             for name in self._unreadable.keys() & written:
-                self._gaps.add(f"The writes to {self._unreadable[name]}, which the search cannot compare.")
+                subject = self._unreadable[name]
+                self._gaps[subject] = f"The writes to {subject}, which the search cannot compare."
         for other in self._others.values():
             other.observe(request)
 
@@ -119,14 +121,12 @@ class PostgresStore(SqlStore):
         return [message for store in (self, *self._others.values()) for message in store._listener.take()]
 
     @property
-    def gaps(self) -> Collection[str]:
-        others = [gap for other in self._others.values() for gap in other.gaps]
-        return [*super().gaps, *self._listener.gaps, *others]
+    def gaps(self) -> Mapping[str, str]:
+        return ChainMap(self._gaps, self._listener.gaps, *(dict(other.gaps) for other in self._others.values()))
 
     # ---- Saving and reading
 
     async def save(self) -> Contents:
-        await self._find_large_tables()
         contents = {}
         async with self._transaction("save") as cursor:
             small, large = await self._catch_up(cursor)
@@ -159,8 +159,7 @@ class PostgresStore(SqlStore):
             self._catalog_version, self._schema = version, None
         return self._listed
 
-    async def _find_large_tables(self) -> None:
-        """Take the baseline of each large table that is new, or that has other columns now."""
+    async def take_baselines(self) -> None:
         async with self._cursor("save") as cursor:
             new = [table for table in await self._tables(cursor) if (table.oid, table.layout) not in self._measured]
         for table in new:

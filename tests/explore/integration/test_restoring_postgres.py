@@ -1,30 +1,23 @@
 """After random statements and a restore, the server's own dump is as before, for small tables and for large ones."""
 
-import asyncio
-import random
 import subprocess
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import psycopg
 import pytest
+from tests.explore.support.restores import SEEDS, SIZES, check_restores
 from tests.support.clusters import running_cluster
 
 from quorate.cluster.services import postgres
-from quorate.explore.common.data import DataEntry
-from quorate.explore.services.large_table import ROWS_MAX
 from quorate.explore.services.postgres.store import PostgresStore
-from quorate.explore.services.store import Store
-from quorate.explore.services.store_set import PlacedStore, StoreSet
 
 pytestmark = pytest.mark.slow
 
-SIZES = [10, 2 * ROWS_MAX + 20]
-ROUNDS = 8
 
-POSTGRES_SCHEMA = """
+SCHEMA = """
     CREATE TABLE users (name text PRIMARY KEY, id int GENERATED ALWAYS AS IDENTITY, tags int[], settings jsonb,
         weight float8, size int GENERATED ALWAYS AS (length(name)) STORED, seen timestamptz DEFAULT now());
     CREATE TABLE wallets (id int PRIMARY KEY, owner text REFERENCES users ON UPDATE CASCADE ON DELETE CASCADE, sum int);
@@ -46,7 +39,7 @@ POSTGRES_SCHEMA = """
     CREATE MATERIALIZED VIEW late AS SELECT count(*) FROM users WITH NO DATA;
     SELECT lo_from_bytea(1, 'seed')
 """
-POSTGRES_STATEMENTS = [
+STATEMENTS = [
     "UPDATE users SET name = name || '''\"{b}' WHERE name = 'u{a}'",
     "UPDATE users SET settings = '{{\"url\": \"http://127.0.0.1:{b}\"}}', weight = 0.1 * {b} WHERE name = 'u{a}'",
     "DELETE FROM users WHERE name = 'u{a}'",
@@ -71,54 +64,6 @@ POSTGRES_STATEMENTS = [
 ]
 
 
-def check_restores(
-    store: Store,
-    statements: Sequence[str],
-    execute: Callable[[str], object],
-    dump: Callable[[], Counter[str]],
-    seed: int,
-) -> None:
-    """Require that each saved state comes back, and that the store reads a difference just if the dump has one."""
-    generator = random.Random(seed)
-
-    async def run() -> None:
-        stores = StoreSet()
-        stores.servers.append(PlacedStore("server", store))
-        await stores.keep_schemas()
-        states = [(await stores.save(), dump(), await stores.read())]
-        current = states[0]
-        unused: list[str] = []
-        for _ in range(ROUNDS):
-            unused = unused or generator.sample(statements, len(statements))
-            script = [each.format(a=generator.randint(1, 9), b=generator.randint(1, 9)) for each in unused[:3]]
-            del unused[:3]
-            for statement in script:
-                execute(statement)
-            dumped, data = dump(), await stores.read()
-            assert (dumped == current[1]) == are_equal(data, current[2]), script
-            if not await stores.has_new_objects():
-                states.append((await stores.save(), dumped, data))
-            current = generator.choice(states)
-            await stores.drop_new_objects()
-            await stores.restore(current[0], (), advances_sequences=False)
-            restored = dump()
-            assert (restored - current[1], current[1] - restored) == (Counter(), Counter()), script
-            assert are_equal(await stores.read(), current[2]), script
-        assert not stores.gaps
-
-    async def run_and_close() -> None:
-        try:
-            await run()
-        finally:
-            await store.close()
-
-    asyncio.run(run_and_close())
-
-
-def are_equal(one: Sequence[DataEntry], other: Sequence[DataEntry]) -> bool:
-    return Counter(one) == Counter(other)
-
-
 @pytest.fixture
 def postgres_url() -> Iterator[str]:
     with running_cluster(postgres=1) as cluster:
@@ -135,12 +80,12 @@ def pg_dump(url: str) -> Counter[str]:
 
 
 @pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 6))])
-def test_postgres(postgres_url: str, size: int, seed: int) -> None:
+@pytest.mark.parametrize("seed", SEEDS)
+def test_random_statements_are_undone(postgres_url: str, size: int, seed: int) -> None:
     def execute(statement: str) -> None:
         refusals = psycopg.IntegrityError, psycopg.errors.UndefinedObject
         with psycopg.connect(postgres_url, autocommit=True) as connection, suppress(*refusals):
             connection.execute(statement.encode())
 
-    execute(POSTGRES_SCHEMA.format(size=size))
-    check_restores(PostgresStore(postgres_url), POSTGRES_STATEMENTS, execute, lambda: pg_dump(postgres_url), seed)
+    execute(SCHEMA.format(size=size))
+    check_restores(PostgresStore(postgres_url), STATEMENTS, execute, lambda: pg_dump(postgres_url), seed)
