@@ -4,10 +4,12 @@ The proxy parses the bytes but relays them unchanged, so protocols other than HT
 protocol counts as one open request without a response.
 """
 
+import hashlib
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
+from weakref import WeakValueDictionary
 
 import h11
 
@@ -20,6 +22,8 @@ from quorate.faults.protocols.http import SAFE_METHODS
 
 _BODY_MAX: Final = 4 << 20
 """The number of bytes of a body that are compared."""
+_responses: Final[WeakValueDictionary[object, DataEntry]] = WeakValueDictionary()
+"""Makes equal responses one object. A large body is then parsed once, and comparing it takes no time."""
 
 
 @dataclass
@@ -55,6 +59,11 @@ def decisive_response(action: str, exchanges: list[WebExchange]) -> DataEntry | 
     last_attempts = {(exchange.method, exchange.target): exchange for exchange in exchanges}
     errors = [exchange for exchange in last_attempts.values() if exchange.status >= 500]
     exchange = (errors or writes or exchanges)[-1]
+    key = action, exchange.status, exchange.location, hashlib.sha256(exchange.body).digest()
+    return _responses.get(key) or _responses.setdefault(key, _parsed(action, exchange))
+
+
+def _parsed(action: str, exchange: WebExchange) -> DataEntry:
     fields = {"status": str(exchange.status)}
     if exchange.location:
         fields["location"] = payloads.text(exchange.location)

@@ -27,6 +27,7 @@ _NOT_REPEATED: Final = re.compile(
 )
 _STATIC_TYPES: Final = ("script", "stylesheet", "image", "font", "media", "websocket", "eventsource")
 _TOKEN: Final = re.compile(r"(?=[\w.+/-]*(?:\d|[A-Z]))[\w.+/-]{16,}={0,2}")
+_CANDIDATES_MAX: Final = 32
 _CONTEXT: Final = 24
 """The number of characters before a token that identify its place in a page."""
 
@@ -154,18 +155,30 @@ def _matching_fields(saved: object, new: object, name: str = "") -> Iterator[tup
         for key in saved.keys() & new.keys():
             yield from _matching_fields(saved[key], new[key], key)
     elif isinstance(saved, list) and isinstance(new, list):
-        for item in saved:
-            best = max(new, key=lambda other: _similarity(item, other), default=None)
-            if _similarity(item, best):
-                yield from _matching_fields(item, best, name)
+        for item, best in _most_similar(saved, new):
+            yield from _matching_fields(item, best, name)
     elif isinstance(saved, str | int) and isinstance(new, str | int):
         yield name, str(saved), str(new)
 
 
-def _similarity(saved: object, new: object) -> int:
-    if not isinstance(saved, dict) or not isinstance(new, dict):
-        return 0
-    return sum(isinstance(value, str) and len(value) > 1 and new.get(key) == value for key, value in saved.items())
+def _most_similar(saved: Sequence[object], new: Sequence[object]) -> Iterator[tuple[object, object]]:
+    """Pair each saved item with the first of the new ones that share the most texts with it, if any shares one."""
+    texts = [_texts(item) for item in new]
+    holders = defaultdict(list)
+    for index, own in enumerate(texts):
+        for text in own:
+            holders[text].append(index)
+    for item in saved:
+        own = _texts(item)
+        # A text that many items share says little, so only the first of these are candidates.
+        candidates = sorted({index for text in own for index in holders[text][:_CANDIDATES_MAX]})
+        if candidates:
+            yield item, new[max(candidates, key=lambda index: len(own & texts[index]))]
+
+
+def _texts(item: object) -> set[tuple[str, str]]:
+    fields = item.items() if isinstance(item, dict) else ()
+    return {(name, value) for name, value in fields if isinstance(value, str) and len(value) > 1}
 
 
 def _tokens_by_place(page: str) -> dict[str, str]:
