@@ -4,7 +4,6 @@ import subprocess
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 
 import psycopg
 import pytest
@@ -72,7 +71,7 @@ def postgres_url() -> Iterator[str]:
 
 def pg_dump(url: str) -> Counter[str]:
     """Return the lines of a dump, without the sequences, which only ever advance."""
-    command = [Path(postgres.find(), "pg_dump"), "--exclude-table-data=quorate_search.*", url]
+    command = [f"{postgres.find()}/pg_dump", "--exclude-table-data=quorate_search.*", url]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
     return Counter(
         line for line in lines if not line.startswith(("SELECT pg_catalog.setval", "\\restrict", "\\unrest"))

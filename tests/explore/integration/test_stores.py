@@ -24,7 +24,7 @@ from quorate.explore.reports.text import describe
 from quorate.explore.services.consul import ConsulStore
 from quorate.explore.services.kafka import KafkaStore
 from quorate.explore.services.postgres.store import PostgresStore
-from quorate.explore.services.redis import RedisStore
+from quorate.explore.services.redis.store import RedisStore
 from quorate.explore.services.store import SqlStore, Store, StoreBusyError
 from quorate.explore.services.store_set import PlacedStore, StoreSet
 from quorate.explore.services.zookeeper import ZooKeeperStore

@@ -126,6 +126,9 @@ class SimulatedServers:
         self.keys: dict[str, str] = {}
         self.clock_shift = 0
 
+    async def keep_schemas(self) -> None:
+        pass
+
     async def catalog(self) -> Catalog:
         return self.sql.catalog()
 

@@ -209,6 +209,10 @@ class LocalServers:
             if line not in self._accepted:
                 yield f"{text} If that does not matter, set accept = {json.dumps([line], ensure_ascii=False)}."
 
+    async def keep_schemas(self) -> None:
+        """Make the present tables and other objects permanent, because the apps have created them at their start."""
+        await self._stores.keep_schemas()
+
     async def save(self) -> Snapshot:
         await self._stores.take_baselines()
         await self._stores.keep_schemas()

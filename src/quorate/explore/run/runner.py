@@ -161,6 +161,7 @@ class Runner:
                 copy.clock_variables = {}
             await deployment.start(*deployment.first_copies.values())
             await deployment.wait_until_idle(deployment.silence_after(self.case.usual_sleep))
+            await self.servers.keep_schemas()
             deployment.needs_new_processes = self.has_had_fault = False
         else:
             await self._keep_second_copies(second_copies)

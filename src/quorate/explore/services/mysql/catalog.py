@@ -8,7 +8,7 @@ from pymysql.converters import escape_string
 
 from quorate.explore.common.footprints import Catalog, ForeignKey
 from quorate.explore.services.mysql.connection import Connection
-from quorate.explore.services.mysql.tables import Column, Table, quoted
+from quorate.explore.services.mysql.tables import MySqlColumn, MySqlTable, quoted
 from quorate.explore.services.schema import OWN_SCHEMA, Schema, SchemaObject
 from quorate.explore.services.store import DECISION_LOG
 
@@ -76,7 +76,7 @@ class Definitions:
         self._schemas = f"= '{escape_string(database)}'" if only_named else _USER_SCHEMAS
         self._counters: dict[str, str] = {}
         self._results: dict[str, Sequence[tuple[Any, ...]]] = {}
-        self._tables: list[Table] | None = None
+        self._tables: list[MySqlTable] | None = None
         self._schema: Schema | None = None
 
     def refresh(self) -> None:
@@ -104,13 +104,13 @@ class Definitions:
         return tuple(self._counters[name] for name in _UNLOGGED_WRITES)
 
     @property
-    def tables(self) -> list[Table]:
+    def tables(self) -> list[MySqlTable]:
         if self._tables is None:
             columns = defaultdict(list)
             for schema, name, *column in self._list(_COLUMNS):
-                columns[schema, name].append(Column(*column))
+                columns[schema, name].append(MySqlColumn(*column))
             self._tables = [
-                Table(schema, name, self._resource(schema, name), kind, engine, tuple(columns[schema, name]))
+                MySqlTable(schema, name, self._resource(schema, name), kind, engine, tuple(columns[schema, name]))
                 for schema, name, kind, engine in sorted(self._list(_TABLES))
                 if (schema, name) in columns
             ]
@@ -119,7 +119,7 @@ class Definitions:
     def _resource(self, schema: str, name: str) -> str:
         return name if schema == self._database else f"{schema}.{name}"
 
-    def restore_triggers(self, table: Table) -> list[tuple[str, str]]:
+    def restore_triggers(self, table: MySqlTable) -> list[tuple[str, str]]:
         """Return the schema and the name of each trigger that a restore of a table would fire, in their order."""
         return [
             (schema, name)
@@ -132,10 +132,10 @@ class Definitions:
         """The schema and the name of each of the search's triggers."""
         return {(schema, name) for schema, name, _, is_own, *_ in self._list(_TRIGGERS) if is_own}
 
-    def cascade_sources(self, table: Table) -> dict[Table, set[str]]:
+    def cascade_sources(self, table: MySqlTable) -> dict[MySqlTable, set[str]]:
         """Return the tables whose deletions or updates can cascade to a table, each with the columns that do."""
         by_name = {(each.schema, each.name): each for each in self.tables}
-        sources: dict[Table, set[str]] = {}
+        sources: dict[MySqlTable, set[str]] = {}
         waiting = [table]
         while waiting:
             child = waiting.pop()

@@ -14,7 +14,7 @@ from typing import Any, Final
 from quorate.explore.services.large_table import ROWS_MAX, KeyedRow, LargeTable, Rows, Scan
 from quorate.explore.services.mysql import tables
 from quorate.explore.services.mysql.connection import Connection
-from quorate.explore.services.mysql.tables import Table, quoted
+from quorate.explore.services.mysql.tables import MySqlTable, quoted
 from quorate.explore.services.schema import OWN_SCHEMA
 
 _BATCH: Final = 500
@@ -23,12 +23,12 @@ _UNINDEXED_TYPES: Final = ("float", "bit")
 """The types whose values do not equal their own literals."""
 
 
-def is_large(connection: Connection, table: Table) -> bool:
+def is_large(connection: Connection, table: MySqlTable) -> bool:
     is_supported = table.engine == "InnoDB" and table.type == "BASE TABLE"
     return is_supported and bool(connection.execute(f"SELECT 1 FROM {table.identifier} LIMIT 1 OFFSET {ROWS_MAX}"))
 
 
-def _digest(table: Table) -> str:
+def _digest(table: MySqlTable) -> str:
     return hashlib.sha256(table.identifier.encode()).hexdigest()[:16]
 
 
@@ -40,7 +40,9 @@ def _batches(items: Collection[Any]) -> Iterator[Sequence[Any]]:
 class ChangeLog:
     """The log of one table. ``sources`` is its ``Definitions.cascade_sources``."""
 
-    def __init__(self, connection: Connection, table: Table, sources: Mapping[Table, Collection[str]]) -> None:
+    def __init__(
+        self, connection: Connection, table: MySqlTable, sources: Mapping[MySqlTable, Collection[str]]
+    ) -> None:
         self._connection = connection
         self._table = table
         self._sources = sources

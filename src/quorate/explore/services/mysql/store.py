@@ -31,7 +31,7 @@ from quorate.explore.services.mysql import tables
 from quorate.explore.services.mysql.catalog import Definitions
 from quorate.explore.services.mysql.change_log import ChangeLog, is_large
 from quorate.explore.services.mysql.connection import SESSION, Connection
-from quorate.explore.services.mysql.tables import Table, quoted
+from quorate.explore.services.mysql.tables import MySqlTable, quoted
 
 _Result = TypeVar("_Result")
 
@@ -63,7 +63,7 @@ class MySqlStore(SqlStore):
         """Protects the connection, which the thread of a cancelled call may still be using."""
         self._definitions = Definitions(self._connection, unquote(urlsplit(url).path[1:]), only_named=only_named)
         self._large = LargeTables()
-        self._measured: set[Table] = set()
+        self._measured: set[MySqlTable] = set()
         """The tables that ``take_baselines`` has found small or large."""
 
     async def catalog(self) -> Catalog:
@@ -141,10 +141,10 @@ class MySqlStore(SqlStore):
         return joined([entries, *(tracked.entries(partial(_parse, table)) for table, tracked in large.items())])
 
     @property
-    def _tables(self) -> list[Table]:
+    def _tables(self) -> list[MySqlTable]:
         return [table for table in self._definitions.tables if table.has_data]
 
-    def _log(self, table: Table) -> ChangeLog:
+    def _log(self, table: MySqlTable) -> ChangeLog:
         return ChangeLog(self._connection, table, self._definitions.cascade_sources(table))
 
     def _log_version(self, log: ChangeLog) -> object:
@@ -152,7 +152,7 @@ class MySqlStore(SqlStore):
         is_installed = log.triggers.keys() <= self._definitions.own_triggers
         return self._definitions.unlogged_writes if is_installed else None
 
-    def _install_log(self, table: Table) -> ChangeLog:
+    def _install_log(self, table: MySqlTable) -> ChangeLog:
         log = self._log(table)
         log.uninstall(self._definitions.own_triggers)
         log.install()
@@ -174,7 +174,7 @@ class MySqlStore(SqlStore):
                 self._large.add(table.resource, tracked)
             self._measured.add(table)
 
-    def _catch_up(self) -> tuple[Mapping[Table, tuple[str, ...]], Mapping[Table, LargeTable]]:
+    def _catch_up(self) -> tuple[Mapping[MySqlTable, tuple[str, ...]], Mapping[MySqlTable, LargeTable]]:
         """Return the rows of the small tables, and the large tables after noting their changes."""
         large = {}
         for table in self._tables:
@@ -196,7 +196,7 @@ class MySqlStore(SqlStore):
             log.remove(numbers[table])
         return rows, large
 
-    def _rows(self, small: tuple[Table, ...]) -> Mapping[Table, tuple[str, ...]]:
+    def _rows(self, small: tuple[MySqlTable, ...]) -> Mapping[MySqlTable, tuple[str, ...]]:
         """Return the rows of each table. One statement reads them all, so they are from one moment."""
         rows: list[list[str]] = [[] for _ in small]
         for index, row in self._execute(tables.select_all(small)) if small else ():
@@ -242,7 +242,7 @@ class MySqlStore(SqlStore):
             if table.resource not in self.spared_tables:
                 self._load_baseline(table, contents)
         small, large = self._catch_up()
-        statements: dict[Table, Iterable[str]] = {}
+        statements: dict[MySqlTable, Iterable[str]] = {}
         for table, rows in small.items():
             content = contents.get(table.resource, b"")
             if table.resource not in self.spared_tables and tables.dump(table, rows) != content:
@@ -258,7 +258,7 @@ class MySqlStore(SqlStore):
             if any(table.engine == "InnoDB" and (table in large or small[table]) for table in statements):
                 self._wait_for_purge(commit_number)
 
-    def _load_baseline(self, table: Table, contents: Contents) -> None:
+    def _load_baseline(self, table: MySqlTable, contents: Contents) -> None:
         """Make a table large just if it is large in ``contents``, with the same baseline."""
         name = table.resource
         if name + BASELINE not in contents:
@@ -277,7 +277,7 @@ class MySqlStore(SqlStore):
             self._install_log(table)
             self._large.current[name].version = None
 
-    def _write(self, statements: Mapping[Table, Iterable[str]]) -> int:
+    def _write(self, statements: Mapping[MySqlTable, Iterable[str]]) -> int:
         """Run each table's statements in one transaction, without its triggers. Return a number for the commit."""
         with ExitStack() as undo:
             self._execute("SET autocommit = 0")  # Avoid BEGIN, which would release the locks on the tables.
@@ -310,7 +310,7 @@ class MySqlStore(SqlStore):
             time.sleep(_PURGE_INTERVAL)
         raise StoreBusyError("cannot restore the data in MySQL: the application keeps a transaction open")
 
-    def _drop_triggers(self, written: Collection[Table], undo: ExitStack) -> None:
+    def _drop_triggers(self, written: Collection[MySqlTable], undo: ExitStack) -> None:
         names = [trigger for table in written for trigger in self._definitions.restore_triggers(table)]
         if self._definitions.own_triggers.issuperset(names):
             return
@@ -329,5 +329,5 @@ class MySqlStore(SqlStore):
             self._execute(step)
 
 
-def _parse(table: Table, row: str) -> list[DataEntry]:
+def _parse(table: MySqlTable, row: str) -> list[DataEntry]:
     return [tables.entry_of_texts(table, json.loads(row))]

@@ -23,7 +23,7 @@ def quoted(name: str) -> str:
     return "`" + name.replace("`", "``") + "`"
 
 
-class Column(NamedTuple):
+class MySqlColumn(NamedTuple):
     """A column. ``type`` has no length or other details."""
 
     name: str
@@ -58,7 +58,7 @@ class Column(NamedTuple):
         return f"X'{saved.encode(errors='surrogateescape').hex()}'" if self.is_binary else f"'{escape_string(saved)}'"
 
 
-class Table(NamedTuple):
+class MySqlTable(NamedTuple):
     """A table, a view or a sequence."""
 
     schema: str
@@ -66,7 +66,7 @@ class Table(NamedTuple):
     resource: str
     type: str
     engine: str | None
-    columns: tuple[Column, ...]
+    columns: tuple[MySqlColumn, ...]
 
     @property
     def identifier(self) -> str:
@@ -82,7 +82,7 @@ class Table(NamedTuple):
         return self.type in ("BASE TABLE", "SYSTEM VERSIONED") and not self.imitates_sequence
 
     @property
-    def primary_key(self) -> tuple[Column, ...]:
+    def primary_key(self) -> tuple[MySqlColumn, ...]:
         return tuple(column for column in self.columns if column.is_key)
 
     @property
@@ -90,13 +90,13 @@ class Table(NamedTuple):
         return json.dumps(self.columns)
 
 
-def row_expression(columns: Iterable[Column]) -> str:
+def row_expression(columns: Iterable[MySqlColumn]) -> str:
     """Return the expression that reads these columns. It is NULL if the result exceeds max_allowed_packet."""
     return "CONCAT({})".format(", ',', ".join(column.expression for column in columns))
 
 
 @lru_cache
-def select_all(tables: tuple[Table, ...]) -> str:
+def select_all(tables: tuple[MySqlTable, ...]) -> str:
     return " UNION ALL ".join(
         f"SELECT {index}, {row_expression(table.columns)} FROM {table.identifier}" for index, table in enumerate(tables)
     )
@@ -111,16 +111,16 @@ def texts(row: str) -> list[str | None]:
 
 
 @lru_cache(maxsize=1 << 16)
-def entry(table: Table, row: str) -> DataEntry:
+def entry(table: MySqlTable, row: str) -> DataEntry:
     """Parse a row. The result is cached, because most rows are the same in every run."""
     return _entry(table, _values(row))
 
 
-def entry_of_texts(table: Table, row: Iterable[str | None]) -> DataEntry:
+def entry_of_texts(table: MySqlTable, row: Iterable[str | None]) -> DataEntry:
     return _entry(table, [None if text is None else text.encode(errors="surrogateescape") for text in row])
 
 
-def _entry(table: Table, values: Sequence[bytes | None]) -> DataEntry:
+def _entry(table: MySqlTable, values: Sequence[bytes | None]) -> DataEntry:
     fields = {}
     for column, value in zip(table.columns, values, strict=True):
         fields.update(payloads.fields(column.name, None if value is None else column.decode(value)))
@@ -128,19 +128,19 @@ def _entry(table: Table, values: Sequence[bytes | None]) -> DataEntry:
 
 
 @lru_cache(maxsize=1 << 10)
-def dump(table: Table, rows: tuple[str, ...]) -> bytes:
+def dump(table: MySqlTable, rows: tuple[str, ...]) -> bytes:
     """Return a table's content as JSON. The column names are included, so it still loads after a column is added."""
     return json.dumps([[column.name for column in table.columns], *map(texts, rows)]).encode() if rows else b""
 
 
-def reload(table: Table, content: bytes) -> Iterator[str]:
+def reload(table: MySqlTable, content: bytes) -> Iterator[str]:
     """Yield the statements that replace all rows with a result of ``dump``."""
     names, *rows = json.loads(content) if content else [[]]
     yield f"DELETE FROM {table.identifier}"
     yield from inserts(table, rows, names)
 
 
-def inserts(table: Table, rows: Iterable[Sequence[str | None]], names: Sequence[str] = ()) -> Iterator[str]:
+def inserts(table: MySqlTable, rows: Iterable[Sequence[str | None]], names: Sequence[str] = ()) -> Iterator[str]:
     """Yield the statements that insert results of ``texts``, which are for these columns or else for all."""
     names = names or [column.name for column in table.columns]
     columns = {names.index(each.name): each for each in table.columns if each.name in names and not each.is_generated}

@@ -49,7 +49,7 @@ TABLES: Final = f"""
             AND has_table_privilege('pg_largeobject', 'SELECT')
     ORDER BY nspname, relname
 """
-"""Lists everything that stores the application's rows, with the fields of ``tables.Table``."""
+"""Lists everything that stores the application's rows, with the fields of ``tables.Relation``."""
 
 UNREADABLE: Final = """
     SELECT relname::text, 'the foreign table ' || relname FROM pg_class WHERE relkind = 'f'

@@ -2,7 +2,7 @@
 
 Unlike logical decoding, a trigger needs no server setting, covers unlogged tables, and shows a commit before it is
 flushed. It fires for cascades, and for the writes of other triggers. Only TRUNCATE, a rewrite of the table and the
-refresh of a view escape it, and they change ``Table.log_version``. A row is the text of its record.
+refresh of a view escape it, and they change ``Relation.log_version``. A row is the text of its record.
 """
 
 from collections import defaultdict
@@ -13,7 +13,7 @@ from typing import Final
 from psycopg.sql import SQL, Composable, Identifier
 
 from quorate.explore.services.large_table import ROWS_MAX, KeyedRow, Scan
-from quorate.explore.services.postgres.tables import Cursor, Table
+from quorate.explore.services.postgres.tables import Cursor, Relation
 from quorate.explore.services.schema import OWN_SCHEMA
 
 _BATCH: Final = 5000
@@ -38,7 +38,7 @@ _BODY: Final = SQL("""
 """)
 
 
-def _key(table: Table, record: str) -> Composable:
+def _key(table: Relation, record: str) -> Composable:
     """Return the expression for a row's key. Without a primary key, that is a hash of the row."""
     if not table.primary_key:
         return SQL("hashtextextended(ROW({}.*)::text, 0)::text").format(Identifier(record))
@@ -46,7 +46,7 @@ def _key(table: Table, record: str) -> Composable:
     return SQL("json_build_array({})::text").format(SQL(", ").join(parts))
 
 
-def _has_key(table: Table, keys: Collection[str]) -> Composable:
+def _has_key(table: Relation, keys: Collection[str]) -> Composable:
     if not table.primary_key:
         return SQL("{} = ANY({}::text[])").format(_key(table, "one"), list(keys))
     types = [column.type for column in table.columns if column.is_key]
@@ -57,18 +57,18 @@ def _has_key(table: Table, keys: Collection[str]) -> Composable:
     )
 
 
-def _select(table: Table) -> Composable:
+def _select(table: Relation) -> Composable:
     return SQL("SELECT {}, ROW(one.*)::text FROM ONLY {} one").format(_key(table, "one"), table.identifier)
 
 
-async def is_large(cursor: Cursor, table: Table) -> bool:
+async def is_large(cursor: Cursor, table: Relation) -> bool:
     if not table.is_populated or table.schema == "pg_catalog":
         return False
     await cursor.execute(SQL("SELECT FROM ONLY {} OFFSET {} LIMIT 1").format(table.identifier, ROWS_MAX))
     return bool(cursor.rowcount)
 
 
-async def install(cursor: Cursor, table: Table) -> None:
+async def install(cursor: Cursor, table: Relation) -> None:
     """Begin to log the writes to a table, unless it is a view."""
     if not table.is_view:
         body = _BODY.format(log=_LOG, old=_key(table, "old"), new=_key(table, "new")).as_string(cursor)
@@ -86,13 +86,13 @@ async def take_keys(cursor: Cursor) -> Mapping[int, set[str]]:
     return keys
 
 
-async def add_keys(cursor: Cursor, table: Table, keys: Collection[str]) -> None:
+async def add_keys(cursor: Cursor, table: Relation, keys: Collection[str]) -> None:
     """Log keys that were written inside ``tables.writable``, which may switch the trigger off."""
     if not table.is_view:
         await cursor.execute(SQL("INSERT INTO {} SELECT {}, unnest({}::text[])").format(_LOG, table.oid, list(keys)))
 
 
-async def scan(cursor: Cursor, table: Table) -> Scan:
+async def scan(cursor: Cursor, table: Relation) -> Scan:
     rows = Scan()
     if table.is_populated:
         async with cursor.connection.cursor("scan") as portal:
@@ -102,23 +102,23 @@ async def scan(cursor: Cursor, table: Table) -> Scan:
     return rows
 
 
-async def fetch(cursor: Cursor, table: Table, keys: Collection[str]) -> list[KeyedRow]:
+async def fetch(cursor: Cursor, table: Relation, keys: Collection[str]) -> list[KeyedRow]:
     await cursor.execute(SQL("{} WHERE {}").format(_select(table), _has_key(table, keys)))
     return await cursor.fetchall()
 
 
-async def delete(cursor: Cursor, table: Table, keys: Collection[str]) -> None:
+async def delete(cursor: Cursor, table: Relation, keys: Collection[str]) -> None:
     await cursor.execute(SQL("DELETE FROM ONLY {} one WHERE {}").format(table.identifier, _has_key(table, keys)))
 
 
-async def insert(cursor: Cursor, table: Table, rows: Iterable[str]) -> None:
+async def insert(cursor: Cursor, table: Relation, rows: Iterable[str]) -> None:
     statement = SQL("INSERT INTO {0} ({1}) OVERRIDING SYSTEM VALUE SELECT {1} FROM unnest({2}::text[]::{0}[])")
     columns, remaining = SQL(", ").join(map(Identifier, table.stored_columns)), iter(rows)
     while batch := list(islice(remaining, _BATCH)):
         await cursor.execute(statement.format(table.identifier, columns, batch))
 
 
-async def as_json(cursor: Cursor, table: Table, rows: Sequence[str]) -> dict[str, str]:
+async def as_json(cursor: Cursor, table: Relation, rows: Sequence[str]) -> dict[str, str]:
     """Map rows to the form that ``tables.entry`` parses."""
     if not rows:
         return {}

@@ -21,7 +21,7 @@ with importing("postgres", "Searching an application on PostgreSQL"):
 
 from quorate.explore.services.postgres import catalog, change_log, tables
 from quorate.explore.services.postgres.notifications import Listener
-from quorate.explore.services.postgres.tables import Column, Cursor, Table
+from quorate.explore.services.postgres.tables import Attribute, Cursor, Relation
 
 _SESSION: Final = "SET lock_timeout = '2s'; SET statement_timeout = 0; SET jit = off"
 _ADVANCE_SEQUENCES: Final = """
@@ -52,7 +52,7 @@ class PostgresStore(SqlStore):
         self._listener = Listener(url)
         self._unreadable: Mapping[str, str] = {}
         self._catalog_version = ""
-        self._listed: Sequence[Table] = ()
+        self._listed: Sequence[Relation] = ()
         self._schema: Schema | None = None
         self._known: dict[str, _Version] = {}
         """For each small table, the version that was last saved or restored."""
@@ -151,11 +151,11 @@ class PostgresStore(SqlStore):
                 entries += [tables.entry(resource, primary_key, row) for row in rows]
             return joined([entries, *[await _entries(cursor, table, tracked) for table, tracked in large.items()]])
 
-    async def _tables(self, cursor: Cursor) -> Sequence[Table]:
+    async def _tables(self, cursor: Cursor) -> Sequence[Relation]:
         [(version,)] = await _rows(cursor, catalog.VERSION)
         if version != self._catalog_version:
-            listed = [Table(*row) for row in await _rows(cursor, catalog.TABLES)]
-            self._listed = [each._replace(columns=tuple(Column(*one) for one in each.columns)) for each in listed]
+            listed = [Relation(*row) for row in await _rows(cursor, catalog.TABLES)]
+            self._listed = [each._replace(columns=tuple(Attribute(*one) for one in each.columns)) for each in listed]
             self._catalog_version, self._schema = version, None
         return self._listed
 
@@ -173,10 +173,10 @@ class PostgresStore(SqlStore):
                         self._large.add(table.resource, tracked)
                 self._measured.add((table.oid, table.layout))
 
-    async def _log_version(self, cursor: Cursor, table: Table) -> str | None:
+    async def _log_version(self, cursor: Cursor, table: Relation) -> str | None:
         return next(each.log_version for each in await self._tables(cursor) if each.oid == table.oid)
 
-    async def _catch_up(self, cursor: Cursor) -> tuple[list[Table], dict[Table, LargeTable]]:
+    async def _catch_up(self, cursor: Cursor) -> tuple[list[Relation], dict[Relation, LargeTable]]:
         """Return the small tables and the large ones, after noting the changes of the large ones."""
         small, large = [], {}
         for table in await self._tables(cursor):
@@ -222,7 +222,7 @@ class PostgresStore(SqlStore):
                         await change_log.insert(cursor, table, (row for rows in writes.values() for row in rows))
                         await change_log.add_keys(cursor, table, writes)
 
-    def _is_restored(self, table: Table) -> bool:
+    def _is_restored(self, table: Relation) -> bool:
         return table.resource not in self.spared_tables
 
     def _with_first_views(self, contents: Contents) -> Contents:
@@ -254,7 +254,7 @@ class PostgresStore(SqlStore):
                 async with self._transaction("restore") as cursor:
                     await change_log.install(cursor, table)
 
-    async def _restore_small(self, cursor: Cursor, small: Sequence[Table], contents: Contents) -> None:
+    async def _restore_small(self, cursor: Cursor, small: Sequence[Relation], contents: Contents) -> None:
         """Load each changed table whole, which also puts its rows back into their order."""
         unknown = []
         for table, rows in (await tables.read(cursor, small)).items():
@@ -310,6 +310,6 @@ async def _rows(cursor: Cursor, query: str) -> list[Any]:
     return await cursor.fetchall()
 
 
-async def _entries(cursor: Cursor, table: Table, tracked: LargeTable) -> Sequence[DataEntry]:
+async def _entries(cursor: Cursor, table: Relation, tracked: LargeTable) -> Sequence[DataEntry]:
     as_json = await change_log.as_json(cursor, table, tracked.rows_to_parse())
     return tracked.entries(lambda row: [tables.entry(table.resource, table.primary_key, as_json[row])])

@@ -21,7 +21,7 @@ _UNPOPULATED: Final = b'{"(populated)": false}'
 _GUARDS: Final = "relkind, relhasrules, relhastriggers, relchecks"
 
 
-class Column(NamedTuple):
+class Attribute(NamedTuple):
     """A column. ``type`` is in SQL."""
 
     name: str
@@ -30,7 +30,7 @@ class Column(NamedTuple):
     is_key: bool
 
 
-class Table(NamedTuple):
+class Relation(NamedTuple):
     """A row of ``catalog.TABLES``."""
 
     schema: str
@@ -38,7 +38,7 @@ class Table(NamedTuple):
     oid: int
     is_view: bool
     is_populated: bool
-    columns: tuple[Column, ...]
+    columns: tuple[Attribute, ...]
     has_unchecked_rows: bool
     """Whether a constraint is NOT VALID, so that the table may refuse its own rows."""
     has_replica_hooks: bool
@@ -82,7 +82,7 @@ def entry(resource: str, primary_key: tuple[str, ...], row: str) -> DataEntry:
 
 
 @lru_cache
-def _select_all(tables: tuple[Table, ...]) -> bytes:
+def _select_all(tables: tuple[Relation, ...]) -> bytes:
     select = SQL("SELECT {}, row_to_json(one.*)::text FROM ONLY {} one")
     selects = [
         select.format(index, table.identifier)
@@ -93,7 +93,7 @@ def _select_all(tables: tuple[Table, ...]) -> bytes:
     return SQL(" UNION ALL ").join(selects).as_string().encode()
 
 
-async def read(cursor: Cursor, tables: Sequence[Table]) -> dict[Table, list[str]]:
+async def read(cursor: Cursor, tables: Sequence[Relation]) -> dict[Relation, list[str]]:
     """Return the rows of each table as JSON. One statement reads them all, so they are from one moment."""
     rows: list[list[str]] = [[] for _ in tables]
     if tables:
@@ -103,7 +103,7 @@ async def read(cursor: Cursor, tables: Sequence[Table]) -> dict[Table, list[str]
     return {table: sorted(found) for table, found in zip(tables, rows, strict=True)}
 
 
-async def dump(cursor: Cursor, table: Table) -> bytes:
+async def dump(cursor: Cursor, table: Relation) -> bytes:
     """Return a line with the names of the columns, which may change, followed by the output of COPY."""
     if not table.is_populated:
         return _UNPOPULATED
@@ -112,7 +112,7 @@ async def dump(cursor: Cursor, table: Table) -> bytes:
         return b"".join([f"{json.dumps(table.stored_columns)}\n".encode(), *[bytes(block) async for block in copy]])
 
 
-async def load(cursor: Cursor, table: Table, content: bytes) -> None:
+async def load(cursor: Cursor, table: Relation, content: bytes) -> None:
     """Replace all rows with a result of ``dump``, or with none."""
     async with writable(cursor, table, is_populated=content != _UNPOPULATED):
         await clear(cursor, table)
@@ -123,13 +123,13 @@ async def load(cursor: Cursor, table: Table, content: bytes) -> None:
                 await copy.write(data)
 
 
-async def clear(cursor: Cursor, table: Table) -> None:
+async def clear(cursor: Cursor, table: Relation) -> None:
     # TRUNCATE would wait for every connection that has read the table and is idle in its transaction.
     await cursor.execute(SQL("DELETE FROM ONLY {}").format(table.identifier))
 
 
 @asynccontextmanager
-async def writable(cursor: Cursor, table: Table, *, is_populated: bool = True) -> AsyncIterator[None]:
+async def writable(cursor: Cursor, table: Relation, *, is_populated: bool = True) -> AsyncIterator[None]:
     """Let a table accept any saved row during the block, which must be inside a transaction.
 
     No statement writes to a materialized view, and the statements that remove a constraint or a trigger would wait for
