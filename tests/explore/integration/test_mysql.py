@@ -127,6 +127,7 @@ RANDOM_STATEMENTS = [
     "CREATE TABLE tenant_{a} (id serial); CREATE VIEW view_{a} AS SELECT * FROM tenant_{a}",
     "CREATE PROCEDURE p{a}() SELECT 1; CREATE INDEX i{a} ON wallets (sum)",
     "ALTER TABLE people ADD extra_{a} int",
+    "CREATE USER tenant_{a}",
 ]
 
 
@@ -147,7 +148,7 @@ def test_random_statements_are_undone(cluster: Cluster, size: int, seed: int) ->
             names = [name for (name,) in cursor.fetchall()]
             queries = [query for name in names for query in (f"SHOW CREATE TABLE {name}", f"SELECT * FROM {name}")]
             queries.append("SELECT trigger_name, TRIM(';' FROM action_statement) FROM information_schema.triggers")
-            queries.append("SELECT routine_name FROM information_schema.routines")
+            queries += ["SELECT routine_name FROM information_schema.routines", "SELECT user FROM mysql.user"]
             for query in queries:
                 cursor.execute(query)
                 lines.update(f"{query} {row}" for row in cursor.fetchall())

@@ -29,6 +29,7 @@ from quorate.explore.services.store import SqlStore, Store, StoreBusyError
 from quorate.explore.services.store_set import PlacedStore, StoreSet
 from quorate.explore.services.zookeeper import ZooKeeperStore
 from quorate.faults.policy import Exchange, FaultPolicy
+from quorate.faults.protocols.redis import RedisRequest
 from quorate.testing import Cluster, Kafka, Registry, ZooKeeper
 
 pytestmark = pytest.mark.slow
@@ -215,6 +216,20 @@ def test_a_hyperloglog_is_compared_by_its_members(with_redis: Cluster) -> None:
         assert client.pfcount("dense") == 2
     values = {each.resource: each.fields for each in asyncio.run(RedisStore(address).read())}
     assert values["dense"] == values["sparse"] != values["other"]
+
+
+def test_a_changed_setting_of_redis_is_a_gap(with_redis: Cluster) -> None:
+    async def gaps_after(*command: str) -> set[str]:
+        store.observe(RedisRequest(command[0], {"key": []}))
+        client.execute_command(*command)  # type: ignore[no-untyped-call]
+        await store.read()
+        return set(store.gaps)
+
+    store = RedisStore(with_redis.redis.addresses[0])
+    with closing(redis.Redis.from_url(f"redis://{with_redis.redis.addresses[0]}")) as client:
+        asyncio.run(store.take_baselines())
+        assert asyncio.run(gaps_after("CONFIG", "GET", "timeout")) == set()
+        assert asyncio.run(gaps_after("CONFIG", "SET", "timeout", "77")) == {"redis CONFIG"}
 
 
 def test_redis(with_redis: Cluster) -> None:

@@ -49,6 +49,8 @@ _PARTITIONS: Final = """
     SELECT table_schema, table_name, GROUP_CONCAT(partition_name ORDER BY partition_name)
     FROM information_schema.partitions WHERE table_schema {} AND partition_name IS NOT NULL GROUP BY 1, 2
 """
+_ACCOUNTS: Final = "SELECT user, host FROM mysql.user WHERE LEFT(user, 8) <> 'quorate_' AND host <> ''"
+"""Leaves out the account that the gateway creates at the first login, and MariaDB's roles."""
 _FOREIGN_KEYS: Final = """
     SELECT constraint_schema, rules.table_name, referenced_table_schema, rules.referenced_table_name,
         delete_rule NOT IN ('RESTRICT', 'NO ACTION'),
@@ -197,4 +199,6 @@ class Definitions:
             add("table", schema, name, f"{table.engine} {partitions.get((schema, name))}")
             for column in table.columns:
                 add_part("column", schema, name, column.name, column.type)
+        for user, host in self._list(_ACCOUNTS):
+            objects[f"account {user}@{host}"] = SchemaObject("", f"DROP USER {quoted(user)}@{quoted(host)}", "")
         return objects

@@ -247,6 +247,9 @@ class MySqlStore(SqlStore):
             content = contents.get(table.resource, b"")
             if table.resource not in self.spared_tables and tables.dump(table, rows) != content:
                 statements[table] = tables.reload(table, content)
+                if table.type == "SYSTEM VERSIONED":
+                    subject = f"history of {table.resource}"
+                    self._gaps[subject] = f"The {subject}, which the search neither compares nor restores."
         rewritten = {}
         for table, tracked in large.items():
             if table.resource not in self.spared_tables and (writes := tracked.writes_for(contents[table.resource])):

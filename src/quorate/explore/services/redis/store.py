@@ -2,12 +2,14 @@
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from quorate.cluster.inspection.sentinel import SentinelInspector
 from quorate.common.time_units import SECOND
+from quorate.errors import QuorateError
 from quorate.explore.common.data import DataEntry
 from quorate.explore.common.footprints import stable_name
 from quorate.explore.services.large_table import BASELINE, ROWS_MAX, LargeTable, LargeTables, Scan
@@ -22,6 +24,8 @@ _TIMEOUT: Final = 30 * SECOND
 _ALL_KEYS: Final = "keys"
 """The name of a large server's table. The names of a small server's keys have a slash."""
 _BATCH: Final = 5000
+_SETTINGS: Final = {"CONFIG": ("CONFIG", "GET", "*"), "ACL": ("ACL", "LIST")}
+"""For each command that changes the server itself, the command that shows its effect."""
 _APPENDS: Final = re.compile(r"[LR]PUSHX?|LTRIM|P?EXPIRE(AT)?")
 _PUBLISHES: Final = re.compile(rb"""call\s*\(\s*['"]s?publish['"]""", re.IGNORECASE)
 
@@ -42,6 +46,10 @@ class RedisStore(Store):
         self._rearranged: set[str] = set()
         """The keys that the apps do not only append to. The order of any other list is just that of their effects."""
         self._has_subscriber = self._has_publishing_script = False
+        self._settings: Mapping[str, object] = {}
+        """The reply to each command of ``_SETTINGS`` at the latest ``take_baselines``."""
+        self._used_settings: set[str] = set()
+        self._gaps: dict[str, str] = {}
 
     def observe(self, request: Request) -> None:
         if not isinstance(request, RedisRequest):
@@ -51,12 +59,20 @@ class RedisStore(Store):
                 self._rearranged.update(map(stable_name, command.names["key"]))
             self._has_publishing_script |= bool(_PUBLISHES.search(command.script))
             self._has_subscriber |= command.operation.endswith("SUBSCRIBE")
+            self._used_settings |= self._settings.keys() & {command.operation}
 
     @property
     def gaps(self) -> Mapping[str, str]:
         if self._has_publishing_script and not self._has_subscriber:
-            return {"redis scripts": "The messages that Redis scripts publish, because no app receives them."}
-        return {}
+            return self._gaps | {"redis scripts": "The messages that Redis scripts publish, because no app gets them."}
+        return self._gaps
+
+    async def _read_settings(self, names: Iterable[str]) -> dict[str, object]:
+        settings: dict[str, object] = {}
+        for name in names:
+            with suppress(QuorateError):  # A compose file may have disabled the command.
+                settings[name] = sorted(await self._execute(_SETTINGS[name]))
+        return settings
 
     async def take_baselines(self) -> None:
         if not self._is_measured and sum((await self._sizes()).values()) > ROWS_MAX:
@@ -66,12 +82,17 @@ class RedisStore(Store):
             tracked.version = version
             self._large.add(_ALL_KEYS, tracked)
         self._is_measured = True
+        self._settings = await self._read_settings(_SETTINGS)
 
     async def save(self) -> Contents:
         large = await self._catch_up()
         return large.save(_ALL_KEYS) if large else await self._dump()
 
     async def read(self) -> Sequence[DataEntry]:
+        used, self._used_settings = self._used_settings, set()
+        for name, reply in (await self._read_settings(used)).items():
+            if reply != self._settings.get(name):
+                self._gaps[f"redis {name}"] = f"The runs after the command {name}, which the search cannot undo."
         if large := await self._catch_up():
             return large.entries(lambda row: self._entries(Key.of_row(row)))
         replies = await self._in_each_database(keys.READ, "all")
