@@ -1,22 +1,26 @@
 """Distributes the experiments among the runners, and skips the runs whose results are already known.
 
-A budget may end the search at any time, so the order matters. First, every route, worker and timer gets its most
-promising race. The other races follow, and then the faults.
+A budget may end the search at any time, so the order matters. The findings of the previous search come first. In the
+first round, every route, worker and timer gets its most promising race, every worker a crash, and every effect a lost
+response. The other races follow, and then the other faults. With a budget, races and faults share the time.
 """
 
 import asyncio
+import math
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Hashable, Sequence, Set
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from quorate.explore.application.idle import now
 from quorate.explore.application.workload import Workload
-from quorate.explore.explain.findings import ExperimentOutcome, Result, Severity, Verdict
+from quorate.explore.explain.findings import ExperimentOutcome, Result, Severity, Verdict, route_of
 from quorate.explore.explain.known_findings import Known
 from quorate.explore.plan import order
 from quorate.explore.plan.selection import Selection
-from quorate.explore.reports.events import Cleared, Confirmed, Progressed, SearchEvent, Suspected
+from quorate.explore.reports.earlier import EarlierFinding
+from quorate.explore.reports.events import Cleared, Confirmed, Progressed, SearchEvent, StageStarted, Suspected
 from quorate.explore.run.examination import RUN_ERRORS, Examination, untried
 from quorate.explore.run.experiment import Experiment
 from quorate.explore.run.oracle import Oracle
@@ -24,6 +28,8 @@ from quorate.explore.run.runner import Runner
 
 _START_PAYBACK: Final = 3
 """The factor by which the remaining work must exceed a runner's start. A new runner must also record its own runs."""
+_RACE_SHARE: Final = 2 / 3
+"""The share of a budget for races, while both kinds remain. Races have found most of the bugs in public projects."""
 _PROBING_ALLOWANCE: Final = 30.0
 """The seconds that the search may look in vain for background work, beyond the time that its other work has taken."""
 
@@ -38,6 +44,7 @@ class Limits(NamedTuple):
     known: Known
     processors: int
     """The number of runners that can compute at the same time."""
+    earlier: Sequence[EarlierFinding] = ()
 
 
 class Batch(NamedTuple):
@@ -57,20 +64,30 @@ class Source(NamedTuple):
     name: str
     prepare: Callable[[Runner], Awaitable[Batch | None]]
     subjects: Set[order.Subject]
-    """The parts of the application that its races may test."""
+    """The parts of the application that its experiments may test."""
+    case_id: str
     is_probe: bool = False
     """Whether it looks for timers, which takes long and often finds none."""
     is_pair: bool = False
     """Whether it must first find data on which two recorded requests both work."""
 
 
-class _Entry(NamedTuple):
+@dataclass(frozen=True)
+class _Entry:
     oracle: Oracle
     experiment: Experiment
 
     @property
     def priority(self) -> tuple[int, ...]:
         return order.priority(self.experiment, self.oracle.case.profile.polled)
+
+    @cached_property
+    def id(self) -> str:
+        return self.oracle.case.id + self.experiment.id
+
+    @cached_property
+    def subjects(self) -> set[order.Subject]:
+        return order.subjects(self.experiment)
 
 
 @dataclass
@@ -94,13 +111,10 @@ class _Cost(NamedTuple):
 class Scheduler:
     """The queue of one search. Each runner calls ``serve``."""
 
-    def __init__(
-        self, first_runner: Runner, result: Result, limits: Limits, emit: Callable[[SearchEvent], None]
-    ) -> None:
+    def __init__(self, result: Result, limits: Limits, emit: Callable[[SearchEvent], None]) -> None:
         self.sources: deque[Source] = deque()
         self.workloads: list[Workload] = []
         self.oracles: set[Oracle] = set()
-        self._first_runner = first_runner
         self._result = result
         self._limits = limits
         self._emit = emit
@@ -110,7 +124,9 @@ class Scheduler:
         self._unconfirmed: list[tuple[Examination, ExperimentOutcome]] = []
         self._prepared_sources = 0
         self._shown_properties: set[Hashable] = set()
-        self._raced: set[order.Subject] = set()
+        self._tested: set[order.Subject] = set()
+        self._spent = {True: 0.0, False: 0.0}
+        """The seconds spent on races, and on faults and probes."""
         self._pair_yields: Counter[bool] = Counter()
         """The number of prepared pairs that have given races, and of those that have not."""
         self._work: dict[Runner, _Entry | Source] = {}
@@ -129,7 +145,7 @@ class Scheduler:
         self.oracles.add(batch.oracle)
         for experiment in batch.experiments:
             entry = _Entry(batch.oracle, experiment)
-            is_chosen = selection.has_experiment(case.id + experiment.id, is_recorded=case.is_recorded)
+            is_chosen = selection.has_experiment(entry.id, is_recorded=case.is_recorded)
             if is_chosen and entry not in self._planned:
                 self._planned.add(entry)
                 self._queue.append(entry)
@@ -148,11 +164,13 @@ class Scheduler:
                 self._changed.clear()
                 await self._changed.wait()  # A busy runner may still add experiments.
                 continue
-            work = self._work[runner] = self._take(runner)
+            work = self._earlier_finding() or self._first_round(runner) or self._other_work(runner)
+            self._work[runner] = self._take(work)
             clock = runner.deployment.clock
             started_at, idle_before = now(), clock.now - clock.skipped
             await (self._examine(runner, work) if isinstance(work, _Entry) else self._prepare(runner, work))
             self._costs.append(_Cost(now() - started_at, clock.now - clock.skipped - idle_before))
+            self._spent[_is_for_races(work)] += now() - started_at
             del self._work[runner]
             self._changed.set()
         self._changed.set()
@@ -177,6 +195,7 @@ class Scheduler:
     def conclude(self) -> None:
         """Complete the result, also if the search was interrupted."""
         result = self._result
+        self.sources.extend(work for work in self._work.values() if isinstance(work, Source))
         for examination, outcome in self._unconfirmed:
             # Judge the run again, because the oracle may meanwhile have learned that the difference is noise.
             latest = examination.verdict()
@@ -191,51 +210,84 @@ class Scheduler:
                     result.add(replace(other.verdict(), verdict=Verdict.UNCONFIRMED))
         result.untried = len(self._planned) - len(result.outcomes) + len(self.sources)
 
-    def _take(self, runner: Runner) -> _Entry | Source:
-        """Remove and return the runner's next experiment, or the next source that it should prepare."""
-        work = self._first_race(runner) or self._other_work(runner)
+    @property
+    def _has_budget(self) -> bool:
+        return math.isfinite(self._limits.deadline)
+
+    @property
+    def _are_races_due(self) -> bool:
+        """Whether races remain, and have had less than their share of the time."""
+        has_races = any(map(_is_for_races, self._queue)) or any(map(_is_for_races, self.sources))
+        return has_races and self._spent[True] <= _RACE_SHARE * sum(self._spent.values())
+
+    def _take(self, work: _Entry | Source) -> _Entry | Source:
         if isinstance(work, Source):
             self.sources.remove(work)
         else:
             self._queue.remove(work)
-            self._raced |= order.subjects(work.experiment) if work.experiment.kind.is_race else set()
+            self._tested |= work.subjects
         return work
 
-    def _first_race(self, runner: Runner) -> _Entry | Source | None:
-        """Return a race for a part of the application that has had none yet, or else a source that may have one."""
-        races = [entry for entry in self._queue if entry.experiment.kind.is_race]
-        first_races = [race for race in races if not order.subjects(race.experiment) <= self._raced]
-        if first_races:
-            return _best(first_races, runner)
-        covered = self._raced.union(*(work.subjects for work in self._work.values() if isinstance(work, Source)))
-        candidates = [source for source in self.sources if not source.subjects <= covered]
+    def _earlier_finding(self) -> _Entry | Source | None:
+        """Return the experiment of an earlier finding, or a source that may have it.
+
+        A fix often changes the statement at which the experiment was. Then those of the same routes take its place.
+        """
+        planned = {entry.id for entry in self._planned} if self._limits.earlier else set()
+        for earlier in self._limits.earlier:
+            if earlier.id in planned:
+                found = [entry for entry in self._queue if entry.id == earlier.id]
+                if found:
+                    return found[0]
+                continue
+            for source in self.sources:
+                if source.case_id == earlier.case_id and (earlier.is_timer or not source.is_probe):
+                    return source
+        for earlier in self._limits.earlier:
+            for entry in () if earlier.id in planned else self._queue:
+                tasks = [*entry.experiment.schedule, entry.experiment.competitor]
+                routes = [route_of(task) for task in tasks if task and isinstance(task, str)]
+                if earlier.is_about(routes, is_race=entry.experiment.kind.is_race or bool(entry.experiment.competitor)):
+                    return entry
+        return None
+
+    def _first_round(self, runner: Runner) -> _Entry | Source | None:
+        """Return an experiment for a part of the application that has had none yet, or a source that may have one."""
+        covered = self._tested.union(*(work.subjects for work in self._work.values() if isinstance(work, Source)))
         # An app may have no timers at all, and looking for them after each of its routes takes several restarts.
         other_time = sum(cost.elapsed for cost in self._costs) - self._probed_in_vain
-        if self._probed_in_vain > other_time + _PROBING_ALLOWANCE:
-            candidates = [source for source in candidates if not source.is_probe]
+        may_probe = self._probed_in_vain <= other_time + _PROBING_ALLOWANCE
         # Preparing a pair takes several runs. If most pairs give no race, begin with those of a request with itself.
         avoids_pairs = self._pair_yields[False] > self._pair_yields[True]
-        return min(candidates, key=lambda source: avoids_pairs and source.is_pair, default=None)
+        # There may be hundreds of effects, and a fault may need a restart, so they must leave time for races.
+        effects = () if self._has_budget and self._are_races_due else ("effect",)
+        for kinds in ("route", "jobs", "crash", "timers"), effects:
+            entries = [
+                entry for entry in self._queue if any(part.kind in kinds for part in entry.subjects - self._tested)
+            ]
+            if entries:
+                return _best(entries, runner)
+            sources = [
+                source
+                for source in self.sources
+                if (may_probe or not source.is_probe) and any(part.kind in kinds for part in source.subjects - covered)
+            ]
+            if sources:
+                return min(sources, key=lambda source: avoids_pairs and source.is_pair)
+        return None
 
     def _other_work(self, runner: Runner) -> _Entry | Source:
         """Return the most promising work. A runner stays with its recorded case, because that saves fault-free runs."""
-        own = [entry for entry in self._queue if entry.oracle.case is runner.case and runner.case.is_recorded]
+        wants_race = self._are_races_due or not self._has_budget
         in_use = {other.case for other in self._work if other.case.is_recorded}
-        races = [entry for entry in self._queue if entry.experiment.kind.is_race and entry.oracle.case not in in_use]
-        own_races = [entry for entry in own if entry.experiment.kind.is_race]
-        if races := own_races or races:
-            return _best(races, runner)
-        # Fault experiments mostly wait, while races mostly use the processor. So when several runners are busy, the
-        # first runner takes the faults and the others take the races.
-        prefers_faults = runner is self._first_runner and len(self._work) > 1
-        race_sources = [source for source in self.sources if not source.is_probe]
-        if race_sources and not prefers_faults:
-            return race_sources[0]
-        probes = [source for source in self.sources if source.is_probe]
-        if own or (self._queue and not probes):
-            unused = [entry for entry in self._queue if entry.oracle.case not in in_use]
-            return _best(own or unused or self._queue, runner)
-        return (probes or self.sources)[0]
+        for is_race in wants_race, not wants_race:
+            entries = [entry for entry in self._queue if _is_for_races(entry) == is_race]
+            own = [entry for entry in entries if entry.oracle.case is runner.case and runner.case.is_recorded]
+            if free := own or [entry for entry in entries if entry.oracle.case not in in_use]:
+                return _best(free, runner)
+            if source := next((source for source in self.sources if _is_for_races(source) == is_race), None):
+                return source
+        return _best(self._queue, runner)
 
     async def _prepare(self, runner: Runner, source: Source) -> None:
         started_at = now()
@@ -265,6 +317,9 @@ class Scheduler:
         if outcome.verdict is Verdict.PASSED and all(action.succeeded for action in outcome.actions):
             self._shown_properties.add(tested)
         self._skip_equivalent_kill(examination, outcome)
+        for earlier in self._limits.earlier:
+            if earlier.id == entry.id and outcome.verdict is Verdict.PASSED:
+                self._emit(StageStarted(f"the experiment of an earlier finding now passes: {earlier.title}"))
         if outcome.verdict is not Verdict.WRONG:
             self._add(examination, outcome)
             return
@@ -339,6 +394,10 @@ class Scheduler:
         expected = len(self.sources) * recorded // max(1, self._prepared_sources)
         if self._planned:
             self._emit(Progressed(len(self._result.outcomes) + len(self._unconfirmed), len(self._planned) + expected))
+
+
+def _is_for_races(work: _Entry | Source) -> bool:
+    return work.experiment.kind.is_race if isinstance(work, _Entry) else not work.is_probe
 
 
 def _best(entries: Sequence[_Entry], runner: Runner) -> _Entry:

@@ -25,6 +25,7 @@ from quorate.explore.learn.runners import Runners
 from quorate.explore.learn.survey import Survey
 from quorate.explore.plan.selection import Selection
 from quorate.explore.reports import coverage
+from quorate.explore.reports.earlier import EarlierFinding
 from quorate.explore.reports.events import SearchEvent, StageStarted
 from quorate.explore.requests.kinds import RecordedTraffic
 from quorate.explore.requests.recording import RecordingPhase
@@ -36,6 +37,8 @@ from quorate.runtime.loop import log_failure
 _RECORDING_SHARE: Final = 1 / 3
 _REPLAY_SHARE: Final = 1 / 3
 """The shares of the remaining budget that the recording and the first replays may take."""
+_OVERTIME: Final = 0.05
+"""The share of the budget for which running experiments may go on after it. As much again remains for the stop."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +62,8 @@ class Options:
     """Whether the traffic comes from the user's browser."""
     recording: RecordedTraffic | None = None
     """Traffic that an earlier search has recorded."""
+    earlier: Sequence[EarlierFinding] = ()
+    """The findings of the previous search, which are tried first."""
     settings: RunnerSettings = field(default_factory=RunnerSettings)
     build: Callable[[], Awaitable[None]] | None = None
     """Builds the application before the budget begins."""
@@ -107,14 +112,17 @@ class Search:
         if self._options.records_user:
             traffic = await self._recording.record_user()
             self._started_at = now()
-        async with self._within_budget():
+        async with self._ending_after(self._options.budget) as limit:
             runners = await self._start()
             replays = await self._record(traffic, runners)
             surveyed = await self._learn(runners, replays)
-            scheduler = Scheduler(runners[0], self.result, self._limits(), self._emit)
+            scheduler = Scheduler(self.result, self._limits(), self._emit)
             cases = self._plan(surveyed, replays, runners, scheduler)
+        if limit.expired():
+            raise QuorateError("the budget ended during the start and the recordings, so nothing was tested")
         try:
-            await self._experiment(scheduler, runners, surveyed, replays)
+            async with self._ending_after(self._options.budget * (1 + _OVERTIME)):
+                await self._experiment(scheduler, runners, surveyed, replays)
         finally:
             self._sum_up(scheduler, runners[0], surveyed, cases)
         self._require_experiments(scheduler)
@@ -213,18 +221,18 @@ class Search:
             self.result.limits.append(tr("The other {count} shards.", count=options.selection.shard_count - 1))
         deadline = self._started_at + options.budget
         known = Known(self._scenario.accept, options.known)
-        return Limits(deadline, options.selection, options.command, known, options.first_runners)
+        return Limits(deadline, options.selection, options.command, known, options.first_runners, options.earlier)
 
     @asynccontextmanager
-    async def _within_budget(self) -> AsyncIterator[None]:
-        remaining = self._started_at + self._options.budget - now()
+    async def _ending_after(self, seconds: float) -> AsyncIterator[asyncio.Timeout]:
+        """Cancel the block, without an error, when the search has lasted for this long."""
+        limit = asyncio.timeout(self._started_at + seconds - now() if math.isfinite(seconds) else None)
         try:
-            async with asyncio.timeout(remaining if math.isfinite(remaining) else None) as budget:
-                yield
+            async with limit:
+                yield limit
         except TimeoutError:
-            if not budget.expired():
+            if not limit.expired():
                 raise
-            raise QuorateError("the budget ended during the start and the recordings, so nothing was tested") from None
 
     def _require_experiments(self, scheduler: Scheduler) -> None:
         if self.result.outcomes:

@@ -1,11 +1,16 @@
 """A budget may end a search at any time, so the most promising races must come first."""
 
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from tests.explore.support import programs
 from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Program, Simulation
+
+from quorate.explore.explain.findings import Verdict
+from quorate.explore.reports import earlier
 
 
 async def book(process: Process) -> None:
@@ -23,9 +28,9 @@ def test_every_route_and_timer_gets_a_race_before_any_gets_a_second(tmp_path: Pa
     tested: set[str] = set()
     for outcome in result.outcomes[:at_timer]:
         parts = {route.removeprefix("POST /") for route in outcome.routes} if outcome.app == "web" else {"worker"}
-        assert outcome.race
-        assert not parts <= tested, outcome
-        tested |= parts
+        if outcome.race:
+            assert not parts <= tested, outcome
+            tested |= parts
     assert tested >= {"book", "change", "upgrade"}
 
 
@@ -51,10 +56,50 @@ def test_a_workers_own_effect_is_paused_before_the_bookkeeping_of_its_queue(tmp_
     assert result.outcomes[0].point == "worker: redis INCR parcels"
 
 
-def test_the_faults_of_a_timer_wait_until_the_routes_have_had_their_races(tmp_path: Path) -> None:
-    sell = programs.read_then_write("stock")
-    routes = {"buy": sell, "reserve": sell, "remind": programs.remind_later}
-    apps = {"web": Program(routes), "worker": programs.polling(programs.send_due_reminder)}
-    outcomes = Simulation(apps, "quiet = 0.6", is_recorded=True).search(tmp_path).outcomes
-    first_fault = [outcome.race for outcome in outcomes].index(False)
-    assert not [outcome for outcome in outcomes[first_fault:] if outcome.race and outcome.app == "web"]
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_a_worker_is_killed_and_each_effect_loses_a_response_before_any_second_race(
+    tmp_path: Path, is_recorded: bool
+) -> None:
+    routes = {"book": book, "change": book, "order": programs.enqueue}
+    apps = {"web": Program(routes), "worker": programs.polling(programs.ship_under_lease)}
+    outcomes = Simulation(apps, "later = false", is_recorded).search(tmp_path).outcomes
+    outcomes = [outcome for outcome in outcomes if outcome.verdict is not Verdict.EQUIVALENT]
+    effects = {outcome.point for outcome in outcomes if outcome.fault == "lost response"}
+    first_round = outcomes[: len(routes) + 2 + len(effects)]
+    assert {outcome.point for outcome in first_round if outcome.fault == "lost response"} == effects
+    assert ("worker", "kill after the request") in {(outcome.app, outcome.fault) for outcome in first_round}
+    assert sum(outcome.race for outcome in outcomes[len(first_round) :]) > len(routes)
+
+
+def test_a_probe_for_timers_ends_with_the_budget(tmp_path: Path) -> None:
+    web = Program({"remind": programs.remind_later}, programs.sleeping_scheduler, start_time=20, follows_clock=True)
+    whole = Simulation({"web": web}).search(tmp_path).duration
+    for budget in whole / 2, whole * 2 / 3:
+        result = Simulation({"web": web}).search(tmp_path, budget=budget)
+        assert result.duration <= 1.1 * budget
+        assert result.untried
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_an_earlier_finding_is_tried_first_and_is_fixed_only_after_a_complete_search(
+    tmp_path: Path, is_recorded: bool
+) -> None:
+    def application(sell: Callable[[Process], Awaitable[None]]) -> Simulation:
+        return Simulation({"web": Program({"book": book, "change": book, "sell": sell})}, "", is_recorded)
+
+    buggy = application(programs.read_then_write("stock"))
+    found = [finding for finding in buggy.search(tmp_path).findings if finding.outcome.routes[0].endswith("sell")]
+    earlier.write(tmp_path / "saved/findings", list(map(earlier.EarlierFinding.of, found)))
+    known = earlier.read(tmp_path / "saved/findings")
+    again = buggy.search(tmp_path, earlier=known)
+    assert again.outcomes[0].replay == found[0].outcome.replay
+    assert earlier.progress(known, again) == ([], [])
+
+    async def sell_atomically(process: Process) -> None:
+        await process.get("stock")
+        await process.increment("stock")
+
+    fixed = application(sell_atomically).search(tmp_path, earlier=known)
+    assert fixed.outcomes[0].routes == found[0].outcome.routes
+    assert earlier.progress(known, fixed) == (known, [])
+    assert earlier.progress(known, replace(fixed, untried=1)) == ([], known)

@@ -11,7 +11,7 @@ import math
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -29,6 +29,7 @@ from quorate.explore.application.web_client import WebRequest
 from quorate.explore.common.data import DataEntry, EntryKind
 from quorate.explore.common.footprints import Catalog
 from quorate.explore.explain.findings import Result
+from quorate.explore.reports.earlier import EarlierFinding
 from quorate.explore.requests.kinds import RecordedTraffic, RequestKind, Sample
 from quorate.explore.run.runner import RunnerSettings
 from quorate.explore.scenario import App, Scenario
@@ -515,7 +516,14 @@ class Simulation:
     deployments: int = 0
 
     def search(
-        self, folder: Path, *, jobs: int = 1, processors: int = 1, budget: float = math.inf, real_restarts: bool = False
+        self,
+        folder: Path,
+        *,
+        jobs: int = 1,
+        processors: int = 1,
+        budget: float = math.inf,
+        real_restarts: bool = False,
+        earlier: Sequence[EarlierFinding] = (),
     ) -> Result:
         described = self._scenario(folder)
 
@@ -533,7 +541,7 @@ class Simulation:
         recording = self._recording() if self.is_recorded else None
         settings = RunnerSettings(real_restarts=real_restarts)
         options = Options(open_application, jobs, processors, "explore", budget, recording=recording, settings=settings)
-        search = Search(described, options, lambda _: None)
+        search = Search(described, replace(options, earlier=earlier), lambda _: None)
         run_virtually(search.run())
         return search.result
 

@@ -13,6 +13,7 @@ import shlex
 import signal
 import sys
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -31,7 +32,7 @@ from quorate.explore.explain import known_findings
 from quorate.explore.explain.findings import Result, Verdict
 from quorate.explore.init import downloads
 from quorate.explore.plan.selection import Selection
-from quorate.explore.reports import html, json_report, junit, sarif
+from quorate.explore.reports import earlier, html, json_report, junit, sarif
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.requests import archive
@@ -158,6 +159,8 @@ def _search(
         scenario = replace(
             scenario, apps=[app._replace(one_copy=app.one_copy or bool(app.port)) for app in scenario.apps]
         )
+    is_whole = not arguments.replay and _selection(arguments).shard_count == 1
+    findings_file = archive.default_path(scenario.path).with_suffix(".findings") if is_whole else None
     options = Options(
         open_application=partial(launcher.open, scenario, cluster),
         build=partial(launcher.build, scenario, cluster),
@@ -169,6 +172,7 @@ def _search(
         known=_known_findings(arguments),
         records_user=arguments.record,
         recording=recording,
+        earlier=earlier.read(findings_file) if findings_file else (),
         settings=RunnerSettings(arguments.reset, arguments.real_restarts),
     )
     # Write placeholder reports first. This detects an unwritable path early. It also ensures that a killed search does
@@ -179,6 +183,8 @@ def _search(
     was_interrupted = asyncio.run(_run_until_signal(search))
     result = masked(search.result, search.secrets)
     _write_reports(arguments, result)
+    if findings_file:
+        _keep_findings(findings_file, options.earlier, result)
     terminal.finish(result)
     if arguments.json == "-":
         sys.stdout.write(json_report.render(result))
@@ -193,6 +199,16 @@ def _search(
         others = [outcome for outcome in result.outcomes if outcome.verdict is not Verdict.DOUBTFUL]
         result = replace(result, findings=[], outcomes=others)
     return exit_status(result, allows_partial=arguments.allow_partial)
+
+
+def _keep_findings(path: Path, known: Sequence[earlier.EarlierFinding], result: Result) -> None:
+    fixed, untested = earlier.progress(known, result)
+    for finding in fixed:
+        report(f"fixed since the previous search: {finding.title}")
+    try:
+        earlier.write(path, [*map(earlier.EarlierFinding.of, result.findings), *untested])
+    except OSError as error:
+        report(f"cannot save {path} ({error.strerror}), so the next search will not begin with these findings")
 
 
 def _own_budget(scenario: Scenario) -> float:

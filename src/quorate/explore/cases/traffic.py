@@ -67,12 +67,6 @@ class _Replayed(NamedTuple):
     def has_written(self) -> bool:
         return bool(effects_of(self.workload.steps) or self.workload.irregular)
 
-    @property
-    def subjects(self) -> set[order.Subject]:
-        """The route, and the jobs that the request starts."""
-        jobs = {order.Subject("jobs", step.point.app) for step in self.workload.effects if not step.in_request}
-        return jobs | order.routes([self.kind.name])
-
     def includes(self, other: "_Replayed") -> bool:
         """Return whether this kind makes it unnecessary to race ``other`` against other kinds.
 
@@ -217,8 +211,10 @@ class TrafficCases:
             name = replayed.kind.name
             has_races = any(self._planner.races(replayed.workload, replayed.workload))
             if self._selection.has_case([name]):
-                ranked.append((1 if has_races else 4, Source(name, partial(self._alone, replayed), replayed.subjects)))
-                ranked += [(4, probe) for probe in self._planner.probes([replayed.alone])]
+                subjects = order.subjects_of(replayed.workload)
+                alone = Source(name, partial(self._alone, replayed), subjects, replayed.oracle.case.id)
+                ranked.append((1 if has_races else 4, alone))
+                ranked += [(5, probe) for probe in self._planner.probes([replayed.alone])]
             for login, letter in (Login.SAME, "b"), (Login.OWN, "c"):
                 names = [name, _variant(name, letter)]
                 candidates = list(pairs.of_one_kind(replayed.kind, login))
@@ -228,7 +224,13 @@ class TrafficCases:
         return [source for _, source in sorted(ranked, key=lambda entry: entry[0])]
 
     def _pairs(self, candidates: Iterable[Pair], names: Sequence[str]) -> Source:
-        return Source(" and ".join(names), partial(self._combine, candidates, names), order.routes(names), is_pair=True)
+        return Source(
+            " and ".join(names),
+            partial(self._combine, candidates, names),
+            order.routes(names),
+            case_id(names),
+            is_pair=True,
+        )
 
     def _contests(self, host: _Replayed) -> Iterator[Source]:
         """Yield the races of a write with the requests that were rejected after it."""

@@ -77,6 +77,7 @@ class TimerProbe:
                 name.format(next(iter(schedule), "the setup")),
                 partial(self._prepare, schedule),
                 self._subjects,
+                case.id,
                 is_probe=True,
             )
             for schedule in schedules
@@ -94,7 +95,9 @@ class TimerProbe:
                 self._has_probed_seed.set()
         name = f"The work at the future times that {', '.join(map(str, actions))} stores"
         further = (
-            [Source(name, partial(self._prepare_stored_times, actions, overdue), self._subjects)] if actions else []
+            [Source(name, partial(self._prepare_stored_times, actions, overdue), self._subjects, self._oracle.case.id)]
+            if actions
+            else []
         )
         workloads = [overdue] if overdue else []
         return Batch(self._oracle, self._plan(workloads), workloads, further)

@@ -8,6 +8,8 @@ from typing import Literal, NamedTuple
 from quorate.explore import experiments as kinds
 from quorate.explore.application.workload import OCCURRENCES, AppTraits, Later, Workload
 from quorate.explore.common.footprints import Footprint
+from quorate.explore.experiments.failed_request import LOST_RESPONSE
+from quorate.explore.experiments.kill import KILL_AFTER
 from quorate.explore.explain.findings import route_of
 from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
 
@@ -30,21 +32,36 @@ def experiments(workloads: Sequence[Workload], apps: Mapping[str, AppTraits], *,
 
 
 class Subject(NamedTuple):
-    """A part of the application. Each part gets one race before any part gets a second."""
+    """A part of the application. Each part gets its most promising experiment before any part gets a second."""
 
-    kind: Literal["route", "jobs", "timers"]
+    kind: Literal["route", "jobs", "timers", "crash", "effect"]
     name: str
-    """The route or action, or else the app that runs the jobs or timers."""
+    """The route or action, the app that runs the jobs or timers, or the point of an effect."""
 
 
-def subjects(race: Experiment) -> set[Subject]:
-    """Return the parts of the application that a race tests."""
-    task, step = race.schedule[-1], race.step
+def subjects(experiment: Experiment) -> set[Subject]:
+    """Return the parts of the application for which an experiment can stand in the first round."""
+    task, step = experiment.schedule[-1], experiment.step
+    if experiment.kind is LOST_RESPONSE:
+        return {Subject("effect", str(step.point))}
+    if not experiment.kind.is_race:
+        return {Subject("crash", step.point.app)} if experiment.kind is KILL_AFTER and not step.in_request else set()
     if isinstance(task, Later):
         return {Subject("timers", step.point.app)}
     if not step.in_request:
         return {Subject("jobs", step.point.app)}
-    return routes(filter(None, [task, race.competitor]))
+    return routes(filter(None, [task, experiment.competitor]))
+
+
+def subjects_of(workload: Workload) -> set[Subject]:
+    """Return the parts of the application that the experiments of one action can test."""
+    workers = {step.point.app for step in workload.effects if not step.in_request}
+    return {
+        *routes(map(str, workload.schedule)),
+        *(Subject("jobs", app) for app in workers),
+        *(Subject("crash", app) for app in workers),
+        *(Subject("effect", str(step.point)) for step in workload.effects),
+    }
 
 
 def routes(actions: Iterable[str]) -> set[Subject]:

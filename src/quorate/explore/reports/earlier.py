@@ -1,0 +1,86 @@
+"""Keeps the findings of a search beside its recording, so that the next search tries them first."""
+
+import json
+import os
+import tempfile
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from quorate import formats
+from quorate.errors import UsageError
+from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result, Verdict
+from quorate.explore.reports import text
+
+_RIGHT: Final = (Verdict.PASSED, Verdict.RECOVERED, Verdict.EQUIVALENT, Verdict.IRREGULAR)
+
+
+class EarlierFinding(NamedTuple):
+    """A finding of an earlier search."""
+
+    id: str
+    """The argument of ``--replay``."""
+    title: str
+    routes: Sequence[str]
+    is_race: bool
+    is_timer: bool
+
+    @classmethod
+    def of(cls, finding: Finding) -> "EarlierFinding":
+        outcome = finding.outcome
+        return cls(_id_of(outcome), text.title(finding), sorted(outcome.routes), outcome.race, bool(outcome.when))
+
+    @property
+    def case_id(self) -> str:
+        return self.id[: self.id.rfind("-") + 1]
+
+    def is_about(self, routes: Iterable[str], *, is_race: bool) -> bool:
+        """Return whether an experiment has the same routes as this finding, and is a race if this is one."""
+        return (sorted(routes), is_race) == (self.routes, self.is_race)
+
+
+class Progress(NamedTuple):
+    """What a search has shown about the earlier findings. Those that it has found again are in neither list."""
+
+    fixed: list[EarlierFinding]
+    untested: list[EarlierFinding]
+
+
+def progress(earlier: Sequence[EarlierFinding], result: Result) -> Progress:
+    """Sort the earlier findings. One is fixed only if a complete search finds nothing in its routes."""
+    fixed, untested = [], []
+    for finding in earlier:
+        related = [outcome for outcome in result.outcomes if finding.is_about(outcome.routes, is_race=outcome.race)]
+        if related and result.is_complete and all(outcome.verdict in _RIGHT for outcome in related):
+            fixed.append(finding)
+        elif not result.is_complete and not any(outcome.verdict is Verdict.WRONG for outcome in related):
+            untested.append(finding)
+    return Progress(fixed, untested)
+
+
+def _id_of(outcome: ExperimentOutcome) -> str:
+    return outcome.replay.rpartition(" ")[2]
+
+
+def read(path: Path) -> list[EarlierFinding]:
+    """Return the findings in a file, which need not exist. Raises UsageError."""
+    try:
+        document = json.loads(path.read_bytes())
+        formats.check_object(str(path), document)
+        return [EarlierFinding(**finding) for finding in document["findings"]]
+    except FileNotFoundError:
+        return []
+    except (OSError, ValueError, TypeError, LookupError) as error:
+        raise UsageError(f"{path}: expected the findings of an earlier search ({error}); delete the file") from None
+
+
+def write(path: Path, findings: Sequence[EarlierFinding]) -> None:
+    """Replace the file, or remove it if there are no findings. Raises OSError."""
+    if not findings:
+        path.unlink(missing_ok=True)
+        return
+    path.parent.mkdir(exist_ok=True)
+    (path.parent / ".gitignore").write_text("*\n")
+    with tempfile.NamedTemporaryFile("w", dir=path.parent, delete=False) as file:
+        json.dump({"version": 1, "findings": [finding._asdict() for finding in findings]}, file, indent=1)
+    os.replace(file.name, path)
