@@ -155,6 +155,13 @@ def test_a_time_that_keeps_its_distance_from_the_run_needs_no_guess() -> None:
     assert excuses(HOLD, held(100, until=100 + 890)) == [Tolerance.NEARBY_TIME]
 
 
+def test_a_time_of_the_seed_may_stay_only_if_it_has_stayed_in_a_fault_free_run() -> None:
+    seed, stale = held(0, until=-600).data, held(100, until=-600)
+    assert excuses(trained(seed, [held(0, until=-600), held(5, until=905)]), stale) == []
+    assert excuses(trained(seed, [held(0, until=-600), held(5, until=905)]), held(100, until=1000)) == []
+    assert excuses(trained(seed, [held(0, until=900), held(0, until=900), held(5, until=905)]), stale) is None
+
+
 def test_only_the_named_column_is_bookkeeping() -> None:
     checker = trained([], [run("pay", row("users", id=1, visits=1, credit=1))], bookkeeping=["users.visits"])
     assert excuses(checker, run("pay", row("users", id=1, visits=2, credit=1))) == [Tolerance.BOOKKEEPING]

@@ -197,7 +197,9 @@ class Noise:
             if mask.pattern is None or self.is_bookkeeping(normal.resource, name):
                 continue
             for match in mask.pattern.finditer(normal.fields.get(name, "")):
-                if match[0] not in mask.constants:
+                # If the mask hides the seed's times, the fault-free runs have shown that these may stay or go.
+                is_from_seed = match.lastgroup == "time" and match[0] in self._seed_tokens
+                if match[0] not in mask.constants and not is_from_seed:
                     yield HiddenValue(normal, name, match[0], _PLACEHOLDERS[match.lastgroup])
 
     def normalize(self, entry: DataEntry) -> DataEntry | None:
@@ -351,8 +353,10 @@ class Noise:
                 runs_by_part = Counter(part for column in columns for part in _parts(pattern, column))
                 constants.update(part for part, runs in runs_by_part.items() if runs > 1)
             # First try to keep the repeated values visible. Mask them too if that fails, because a PID or a time in
-            # whole seconds can repeat without being constant.
-            for mask in (_Mask(pattern, frozenset(constants)), _Mask(pattern)):
+            # whole seconds can repeat without being constant. Only then mask those of the seed, which a heartbeat may
+            # or may not have replaced.
+            for kept in constants, self._seed_tokens, set():
+                mask = _Mask(pattern, frozenset(kept))
                 if all(_agree(mask, columns) for columns in repeated):
                     return mask
         return _Mask(None)
