@@ -12,7 +12,6 @@ from quorate.cluster.description import ClusterDescription
 from quorate.errors import QuorateError, UsageError
 from quorate.explore.application.deployment import OtherPortError
 from quorate.explore.application.launcher import Launcher
-from quorate.explore.application.secrets import Secrets
 from quorate.explore.init import downloads
 from quorate.explore.init.draft import Draft
 from quorate.explore.init.project import Project
@@ -21,6 +20,7 @@ from quorate.explore.init.trial import Trial
 from quorate.explore.network.isolation import IsolationError
 from quorate.explore.requests.recorder import NoRequestsError
 from quorate.explore.scenario import TEMPLATE, Scenario, load
+from quorate.explore.secrets import Secrets
 
 _FAILED: Final = 3
 

@@ -12,7 +12,6 @@ from quorate.errors import QuorateError, UsageError
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.idle import now
 from quorate.explore.application.interface import Application
-from quorate.explore.application.secrets import Secrets
 from quorate.explore.cases import actions
 from quorate.explore.cases.planner import Planner, workload_of
 from quorate.explore.cases.traffic import Replays, TrafficCases
@@ -32,6 +31,7 @@ from quorate.explore.requests.recording import RecordingPhase
 from quorate.explore.run.runner import Runner, RunnerSettings
 from quorate.explore.scenario import Scenario
 from quorate.explore.scheduler import Limits, Scheduler
+from quorate.explore.secrets import Secrets
 from quorate.runtime.loop import log_failure
 
 _RECORDING_SHARE: Final = 1 / 3

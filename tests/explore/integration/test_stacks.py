@@ -19,11 +19,11 @@ from tests.support.processes import wait_until
 from quorate.explore.application.events import Operation
 from quorate.explore.application.idle import process_tree
 from quorate.explore.application.locator import Locator
-from quorate.explore.application.sockets import Ports
 from quorate.explore.application.workload import Point
 from quorate.explore.stacks.frames import CallSite
 from quorate.explore.stacks.processes import remove_attach_socket, with_hook
 from quorate.explore.stacks.project import SourceFiles
+from quorate.explore.stacks.sockets import Ports
 from quorate.faults.request import Request
 
 pytestmark = pytest.mark.slow

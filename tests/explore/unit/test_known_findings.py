@@ -7,13 +7,13 @@ import pytest
 from tests.explore.support.observations import row
 
 from quorate.errors import UsageError
-from quorate.explore.application.secrets import MASK
 from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.explain import known_findings
 from quorate.explore.explain.causes import Anomaly, Cause
 from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict
 from quorate.explore.explain.known_findings import Known, accept_line, doubt_lines, lines_of
 from quorate.explore.judge.tolerances import Excuse, Tolerance
+from quorate.explore.secrets import MASK
 
 MISSING = Change(ChangeKind.MISSING, row("orders", id=1))
 LOST = ExperimentOutcome(

@@ -7,7 +7,6 @@ import pytest
 
 from quorate.explore.application.apps import with_output
 from quorate.explore.application.events import Event, Operation, Role
-from quorate.explore.application.secrets import Secrets
 from quorate.explore.application.workload import Point
 from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.explain.findings import ExperimentOutcome, Result, Verdict
@@ -15,6 +14,7 @@ from quorate.explore.reports import html, json_report, junit, sarif
 from quorate.explore.reports.events import Confirmed, Suspected
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
+from quorate.explore.secrets import Secrets
 from quorate.explore.services import messages
 from quorate.explore.stacks.frames import CallSite, Frame
 from quorate.faults.request import Request

@@ -8,10 +8,10 @@ import pytest
 
 from quorate.explore.application.events import Event
 from quorate.explore.application.request_labels import RequestLabels
-from quorate.explore.application.secrets import Secrets
 from quorate.explore.explain.findings import ExperimentOutcome, Verdict
 from quorate.explore.reports import statements, steps
 from quorate.explore.reports.values import Formatter
+from quorate.explore.secrets import Secrets
 from quorate.faults.capture import CAPTURE_MAX, Capture, Execution, Prepared
 from quorate.faults.protocols.postgres import PostgresAdapter
 from quorate.faults.protocols.postgres_wire import message

@@ -16,10 +16,10 @@ from quorate.explore.application.executables import ignores_preloaded_clock
 from quorate.explore.application.idle import LONG_TICK, process_tree
 from quorate.explore.application.jvm import UnpackedJar
 from quorate.explore.application.reaped_process import ReapedProcess
-from quorate.explore.application.sockets import listening_ports
 from quorate.explore.network.networks import Endpoint, Network
 from quorate.explore.scenario import App
 from quorate.explore.stacks.processes import remove_attach_socket
+from quorate.explore.stacks.sockets import listening_ports
 from quorate.runtime.process import faketime
 from quorate.runtime.process.syscalls import process_status, read_procfs
 from quorate.runtime.process.tree import signal_group

@@ -14,7 +14,7 @@ from itertools import chain
 
 from quorate.common.address import join_host_port
 from quorate.explore.application.apps import ApplicationError
-from quorate.explore.application.sockets import ESTABLISHED, SYN_SENT, TcpSocket, inodes_of, port_of, tcp_sockets
+from quorate.explore.stacks.sockets import ESTABLISHED, SYN_SENT, TcpSocket, inodes_of, port_of, tcp_sockets
 from quorate.faults.forwarder import Address
 
 

@@ -14,11 +14,11 @@ from typing import Final
 
 from quorate.explore.application.events import Operation
 from quorate.explore.application.idle import cpu_time, is_idle
-from quorate.explore.application.sockets import Ports, SocketWaits
 from quorate.explore.services import SQL_SERVICES
 from quorate.explore.stacks.frames import CallSite, Stack, Thread
 from quorate.explore.stacks.processes import stacks_of
 from quorate.explore.stacks.project import SourceFiles
+from quorate.explore.stacks.sockets import Ports, SocketWaits
 
 _HTTP: Final = (
     r"http\.client|httpcore|aiohttp\.client|sun\.net\.www|jdk\.internal\.net\.http|org\.apache\.h(?:c|ttp)|okhttp3"

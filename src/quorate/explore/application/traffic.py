@@ -16,7 +16,6 @@ from quorate.explore.application.events import Event, Operation
 from quorate.explore.application.idle import IdleClock
 from quorate.explore.application.request_labels import RequestLabels
 from quorate.explore.application.sessions import ClientSessions
-from quorate.explore.application.sockets import Ports
 from quorate.explore.application.workload import OCCURRENCES, Point, Step
 from quorate.explore.common.data import ActionResult
 from quorate.explore.common.footprints import Catalog, Footprint, has_written_without_commit
@@ -24,6 +23,7 @@ from quorate.explore.common.language import tr
 from quorate.explore.services import footprint_of
 from quorate.explore.services.messages import MessageStore, publication
 from quorate.explore.stacks.frames import CallSite
+from quorate.explore.stacks.sockets import Ports
 from quorate.faults import kinds
 from quorate.faults.clients import Sender
 from quorate.faults.hold_commit import HoldCommit

@@ -21,7 +21,6 @@ from quorate.explore.application.mail import start_mail_server
 from quorate.explore.application.reverse_proxy import ReverseProxy
 from quorate.explore.application.scratch import Scratch
 from quorate.explore.application.servers import LocalServers
-from quorate.explore.application.sockets import inodes_of
 from quorate.explore.application.sqlite_files import SqliteFiles
 from quorate.explore.application.traffic import Tap, Traffic
 from quorate.explore.network import outside
@@ -31,6 +30,7 @@ from quorate.explore.scenario import App, Scenario
 from quorate.explore.services import SERVICES
 from quorate.explore.stacks.processes import with_hook
 from quorate.explore.stacks.project import SourceFiles
+from quorate.explore.stacks.sockets import inodes_of
 from quorate.faults.forwarder import Address, Forwarder
 from quorate.faults.policy import FaultPolicy
 from quorate.faults.proxy import Proxy

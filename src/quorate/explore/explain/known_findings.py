@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 
 from quorate import formats
 from quorate.errors import UsageError
-from quorate.explore.application.secrets import MASK
 from quorate.explore.common.data import Change, EntryKind
 from quorate.explore.common.footprints import stable_name
 from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict, stable_resource
 from quorate.explore.judge.tolerances import Excuse
+from quorate.explore.secrets import MASK
 
 _HEADER: Final = "# The known findings and doubts of `quorate explore`. Delete a line once its bug is fixed."
 _SEPARATOR: Final = " | "

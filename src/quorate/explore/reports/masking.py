@@ -9,11 +9,11 @@ import re
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, Final, TypeVar, cast
 
-from quorate.explore.application.secrets import Secrets, mask_credentials
 from quorate.explore.common.data import ActionResult, Change, DataEntry
 from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result
 from quorate.explore.reports import steps
 from quorate.explore.reports.events import Suspected
+from quorate.explore.secrets import Secrets, mask_credentials
 from quorate.explore.services import lua_scripts
 
 T = TypeVar("T")

@@ -8,9 +8,9 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.explore.application.secrets import is_secret_name
 from quorate.explore.common import payloads
 from quorate.explore.reports.values import Formatter
+from quorate.explore.secrets import is_secret_name
 from quorate.explore.services.sql_text import PLACEHOLDER, result_rows, split_values
 from quorate.faults.capture import Execution
 from quorate.faults.protocols.sql import analyze

@@ -7,11 +7,11 @@ from dataclasses import replace
 from typing import Final
 
 from quorate.explore.application.events import Event
-from quorate.explore.application.secrets import Secrets
 from quorate.explore.common import payloads
 from quorate.explore.explain.findings import ExperimentOutcome
 from quorate.explore.reports import statements
 from quorate.explore.reports.values import Formatter, shortened
+from quorate.explore.secrets import Secrets
 from quorate.explore.services import lua_scripts, messages
 from quorate.explore.stacks.frames import CallSite
 from quorate.faults.adapter import MALFORMED

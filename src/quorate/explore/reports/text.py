@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 
 from quorate.common.text_table import display_width, pad, printable
 from quorate.explore.application.events import Event
-from quorate.explore.application.secrets import MASK
 from quorate.explore.common.data import Change, Difference, EntryKind
 from quorate.explore.common.language import tr
 from quorate.explore.explain.advice import fix_for
@@ -18,6 +17,7 @@ from quorate.explore.explain.known_findings import accept_line, doubt_lines
 from quorate.explore.judge.tolerances import Excuse
 from quorate.explore.reports.layout import wrapped
 from quorate.explore.reports.values import VALUE_LENGTH, job_name, shortened
+from quorate.explore.secrets import MASK
 from quorate.explore.stacks.frames import Frame
 
 _LISTED: Final = 8

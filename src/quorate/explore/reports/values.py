@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from quorate.explore.application.secrets import MASK, Secrets, is_secret_name
 from quorate.explore.common import payloads
+from quorate.explore.secrets import MASK, Secrets, is_secret_name
 
 VALUE_LENGTH: Final = 60
 _FIELDS_MAX: Final = 200

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Mapping
 
 from quorate.errors import UsageError
-from quorate.explore.application.secrets import Secrets
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.learn.runners import Runners
 from quorate.explore.reports.events import SearchEvent, StageStarted
@@ -13,6 +12,7 @@ from quorate.explore.requests.recorder import Recorder
 from quorate.explore.requests.senders import record_sources
 from quorate.explore.run.runner import Runner
 from quorate.explore.scenario import Scenario
+from quorate.explore.secrets import Secrets
 
 
 class RecordingPhase:
