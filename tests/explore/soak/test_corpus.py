@@ -42,7 +42,7 @@ def test_the_findings_are_those_of_the_table(tmp_path: Path, group: str, name: s
     findings = findings_of(scenario, "--jobs=1", FIXED="0", PYTHONPATH=packages)
     doubts = []
     if name == "spring_shop/explore":  # Its twin still has Spring's empty response after a failed write.
-        assert {row.partition(",")[0] for row in findings_of(scenario, "--jobs=1", FIXED="1")} == {"empty_success"}
+        assert [row.partition(",")[0] for row in findings_of(scenario, "--jobs=1", FIXED="1")] == ["empty_success"]
     else:
         doubts = doubts_of(scenario, "--jobs=1", FIXED="1", PYTHONPATH=packages)
     assert (findings, doubts) == (EXPECTED_FINDINGS[group][name], EXPECTED_FINDINGS["doubts"].get(name, []))

@@ -285,11 +285,10 @@ def test_an_accepted_finding_covers_no_other_damage_and_no_guess() -> None:
     assert judge(replace(wrong(UNSENT), excuses=DOUBTFUL.excuses)).verdict is Verdict.DOUBTFUL
 
 
-@pytest.mark.parametrize("anomaly", [Anomaly.LOST_UPDATE, Anomaly.EMPTY_SUCCESS])
-def test_further_damage_is_a_finding_of_its_own(anomaly: Anomaly) -> None:
+def test_further_damage_is_a_finding_of_its_own() -> None:
     result = Result("shop")
     for outcome in (wrong(UNSENT), wrong(UNSENT, STALE)):
-        result.add(replace(outcome, cause=CAUSE._replace(anomaly=anomaly)))
+        result.add(outcome)
     assert [found.outcome.damaged for found in result.findings] == [{"events"}, {"events", "orders"}]
 
 

@@ -197,7 +197,9 @@ class Finding:
         return self.explains(outcome) or ((is_same_code or meets_same_deletion) and self._is_no_worse(outcome))
 
     def _is_no_worse(self, outcome: ExperimentOutcome) -> bool:
-        return outcome.severity >= self.outcome.severity and outcome.damaged <= self.outcome.damaged
+        own = self.outcome
+        is_for_all_routes = own.cause.anomaly is Anomaly.EMPTY_SUCCESS  # The cause is one error handler.
+        return outcome.severity >= own.severity and (is_for_all_routes or outcome.damaged <= own.damaged)
 
 
 @dataclass
