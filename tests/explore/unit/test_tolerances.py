@@ -26,9 +26,10 @@ def answer(status: int, name: str = "pay", *, has_written: bool = True, **body: 
     return ActionResult(name, status < 400, DataEntry(EntryKind.RESPONSE, "response", fields), has_written)
 
 
-def cached(*runs: Observation) -> Checker:
+def cached(*runs: Observation, is_guessed: bool = False) -> Checker:
     checker = trained([NEW], runs)
     checker.noise.caches.add("price")
+    checker.noise.guessed_caches.update(["price"] if is_guessed else [])
     return checker
 
 
@@ -97,6 +98,11 @@ CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
         run("pay", record(key="1", headers_correlation_id=A), record(key="2", headers_correlation_id=B)),
     ),
     Tolerance.UNREAD_CACHE: (cached(run("pay", PAID)), run("pay", PAID, PRICE), run("pay", PAID, key("cart", value=1))),
+    Tolerance.POSSIBLE_CACHE: (
+        cached(run("pay", PAID, PRICE), is_guessed=True),
+        run("pay", PAID),
+        run("pay", PAID, PRICE, PRICE),
+    ),
     Tolerance.STALE_CACHE: (
         cached(read(run("pay", PAID, OLD_PRICE), 2)),
         read(run("pay", PAID, OLD_PRICE), 1),

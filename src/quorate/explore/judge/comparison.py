@@ -361,11 +361,13 @@ class Checker:
         entry = change.entry
         if not self._is_cached(entry):
             return None
+        is_added = change.kind is ChangeKind.EXTRA
+        if is_added and any(entry in self.noise.apply(run.data) for run in self._with_same_data(serial)):
+            return Tolerance.CACHE
         is_judged = bool(observation.later_reads) and entry.resource in self._judged_keys
         if is_judged or change.kind is ChangeKind.MISSING:
-            return Tolerance.CACHE
-        if not change.expected and any(entry in self.noise.apply(run.data) for run in self._with_same_data(serial)):
-            return Tolerance.CACHE
+            is_guessed = key_family(entry.resource) in self.noise.guessed_caches
+            return Tolerance.POSSIBLE_CACHE if is_guessed else Tolerance.CACHE
         resources = {other.resource for run in self._alike(serial) for other in self.noise.apply(run.data)}
         return Tolerance.UNREAD_CACHE if entry.resource not in resources or change.columns == [EXPIRES] else None
 

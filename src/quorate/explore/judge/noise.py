@@ -154,6 +154,8 @@ class Noise:
         """The resources that only the application's periodic maintenance writes, at unpredictable times."""
         self.caches: set[str] = set()
         """The ``key_family`` of each key that a request fills so that the next one need not ask the database."""
+        self.guessed_caches: set[str] = set()
+        """Those of ``caches`` that a request with an unsafe method fills: see ``Tolerance.POSSIBLE_CACHE``."""
         self.cache_prefixes: set[str] = set()
         """The start of the keys of each cache whose keys have random names."""
         self._ignore = ignore
@@ -302,6 +304,7 @@ class Noise:
 
     def adopt_caches(self, other: "Noise") -> None:
         self.caches |= other.caches
+        self.guessed_caches |= other.guessed_caches
         self.cache_prefixes |= other.cache_prefixes
 
     def _regroup(self) -> None:

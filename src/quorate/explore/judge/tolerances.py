@@ -29,6 +29,7 @@ class Tolerance(Enum):
     REPEATED_CALL = _GUESSED, "The receiver may ignore the copy of a message that has no idempotency key"
     CORRELATION_ID = _GUESSED, "Two records that differ only in a correlation id may be copies"
     UNREAD_CACHE = _GUESSED, "A cache entry that no later read has judged may be right"
+    POSSIBLE_CACHE = _GUESSED, "A key that saves a repeated request its queries may be a cache, and not its result"
     STALE_CACHE = _GUESSED, "After a failure, a reader may get a wrong response until the cache expires"
     EXPIRING_KEY = _GUESSED, "A key that expires may be a lock, a cache or a worker's note"
     SESSION = _GUESSED, "A failed action may leave a session whose key the caller has not learned"

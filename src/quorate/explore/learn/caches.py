@@ -47,6 +47,7 @@ async def learn(runner: Runner, oracle: Oracle, alone: Recording) -> bool:
         return False
     if cache:
         noise.caches |= cache
+        noise.guessed_caches |= set() if first.is_safe else cache
         has_random_names = filled != _changed_keys(noise, runner.seed, alone.observation.data)
         if has_random_names and (prefix := commonprefix(list(filled))):  # noqa: RUF071
             noise.cache_prefixes.add(prefix)
