@@ -104,6 +104,12 @@ def test_a_repeated_deletion_must_not_fail_with_a_server_error() -> None:
     assert excuses(checker, paid(answer(204), refusal(500))) is None
 
 
+def test_a_deletion_that_a_payment_forbids_must_not_succeed() -> None:
+    deleted, refused = (result._replace(name="delete", deletion=b"/orders/1") for result in (answer(204), refusal(409)))
+    checker = replace(racing(paid(OK), Observation([deleted], []), paid(OK, refused)), deletions=["delete"])
+    assert excuses(checker, paid(OK, deleted)) is None
+
+
 @pytest.mark.parametrize("other", [[], [paid(refusal(404, "other"))]])
 def test_a_row_that_every_serial_run_finds_must_be_found(other: list[Observation]) -> None:
     assert excuses(racing(paid(OK), paid(OK, OK), *other), paid(OK, refusal(404))) is None

@@ -52,6 +52,7 @@ STATUS_FIELDS: Final = ("body.ok", "body.success", "body.code", "body.errcode")
 _IDEMPOTENT_METHODS: Final = ("PUT ", "DELETE ")
 """The methods that are safe to repeat (RFC 9110, section 9.2.2)."""
 _TRY_AGAIN: Final = (409, 412, 423, 429)
+_GONE: Final = (404, 410)
 _TOKEN: Final = re.compile(r"[A-Za-z0-9+/=_.-]{20,}")
 _UUID: Final = re.compile(r"\w{8}(-\w{4}){3}-\w{12}")
 
@@ -125,7 +126,7 @@ class Checker:
         for pairing in pairings:
             pairs, excuses = [], list(data_excuses)
             for reported, (action, twin) in zip(observation.actions, pairing, strict=True):
-                tolerance = self._tolerance_for_success(action, twin, is_distinct)
+                tolerance = self._tolerance_for_success(action, twin, serial, is_distinct)
                 if tolerance is None:
                     pairs.append((action, twin))
                     tolerance = self._tolerance_for_failure(reported, action, twin)
@@ -219,13 +220,15 @@ class Checker:
         return any(name.startswith("body.") and _top_level(name) not in usual for name in shape)
 
     def _tolerance_for_success(
-        self, action: ActionResult, twin: ActionResult | None, is_distinct: bool
+        self, action: ActionResult, twin: ActionResult | None, serial: Observation, is_distinct: bool
     ) -> Tolerance | None:
         """Return why a successful action need not respond as it does in a serial run, if there is such a reason."""
         if not action.succeeded or twin is None:
             return None
         if self.has_failed(twin):
-            return Tolerance.REPEATED_DELETION if action.name in self.deletions else None
+            # A deletion that is refused for another reason, such as a paid order, must not report success.
+            is_gone = twin.status in _GONE or {other.deletion for other in serial.actions} == {twin.deletion}
+            return Tolerance.REPEATED_DELETION if action.name in self.deletions and is_gone else None
         is_compared = self.is_race and action.is_response_ordered and not action.retried_error
         return Tolerance.MIXED_RESPONSE if is_compared and is_distinct and self._mixes_orders(action, twin) else None
 
