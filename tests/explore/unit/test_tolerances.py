@@ -59,6 +59,7 @@ def held(began: int, until: int) -> Observation:
 HOLD = trained([], [held(began, until=began + 900) for began in (0, 5)])
 GONE = answer(404, has_written=False)
 EDITS = [edits("edit new no", "pin new yes"), edits("pin old yes", "edit new yes")]
+BACKLOG = run("pay pay", PAID, POST)._replace(is_backlog=True)
 CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
     Tolerance.REPEATED_MESSAGE: (
         trained([], [run("pay", record(headers_id=A)), run("pay", record(headers_id=B))]),
@@ -129,6 +130,11 @@ CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
         replace(trained([], [run("pay", row("jobs", id=1, attempts=1, state="done"))]), has_workers=True),
         run("pay", row("jobs", id=1, attempts=2, state="done")),
         run("pay", row("jobs", id=1, attempts=2, state="dead")),
+    ),
+    Tolerance.MERGED_JOBS: (
+        Checker(PAY.noise, [NEW], [run("pay pay", PAID, POST, POST), BACKLOG], is_race=True),
+        run("pay pay", PAID, POST),
+        run("pay pay", PAID),
     ),
     Tolerance.QUEUE: (
         replace(PAY, queues=["jobs", "orders"]),

@@ -131,6 +131,8 @@ class Observation(NamedTuple):
     """The results of the actions that read through a cache, which were repeated after the data had been read."""
     period: tuple[float, float] = (0.0, 0.0)
     """The Unix times at which the run began and ended, on the apps' clocks but without a jump to a later time."""
+    is_backlog: bool = False
+    """Whether the workers began only after all actions had ended."""
 
 
 class ChangeKind(Enum):

@@ -122,6 +122,7 @@ class Checker:
             return
         has_failure = not self.is_race and not all(action.succeeded for action in actions)
         changes, data_excuses = self._compare_data(observation, serial, has_failure=has_failure)
+        data_excuses += [Excuse(Tolerance.MERGED_JOBS, change) for change in self._changes_by_backlog(serial)]
         is_distinct = self._has_distinct_responses(observation, serial)
         for pairing in pairings:
             pairs, excuses = [], list(data_excuses)
@@ -425,6 +426,11 @@ class Checker:
             else:
                 wrong.append(change)
         return wrong, excuses
+
+    def _changes_by_backlog(self, serial: Observation) -> list[Change]:
+        """Return how a run with late workers differs from the nearest one in which they have kept up."""
+        usual = [run for run in self._alike(serial) if not run.is_backlog] if serial.is_backlog else []
+        return min((self._compare_data(serial, run, has_failure=False)[0] for run in usual), key=len, default=[])
 
     def _data(self, data: Sequence[DataEntry]) -> tuple[Counter[DataEntry], Counter[DataEntry]]:
         """Mask the data, and split it into the entries to compare and the permitted duplicates of messages."""

@@ -37,6 +37,7 @@ class Tolerance(Enum):
     NEARBY_TIME = _GUESSED, "A generated time may differ by up to half an hour, as after a delayed retry"
     ACCESS_TIME = _GUESSED, "A failed action may change the time of the last access"
     ATTEMPTS = _GUESSED, "A job may keep a record of its attempts"
+    MERGED_JOBS = _GUESSED, "Jobs that wait for a worker at the same time may be merged or skipped"
     QUEUE = _GUESSED, "Data that idle workers poll may belong to their queue, and all other data is right"
     LIBRARY = _GUESSED, "Data that only a library writes may be a session or a log, and all other data is right"
 

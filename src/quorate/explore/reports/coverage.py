@@ -45,8 +45,6 @@ def describe(
     for oracle in oracles:
         for reason, names in oracle.noise.not_compared.items():
             locations[reason] += map(route_of, names)
-        backlogs = [" then ".join(map(str, schedule)) for schedule in oracle.allowed_backlogs]
-        locations[tr("Differences that also arise if the workers begin only after both actions")] += backlogs
     locations[tr("Ignored by the scenario")] += runner.scenario.ignore
     for tolerance, change in (excuse for outcome in result.outcomes for excuse in outcome.excuses):
         if tolerance.is_proven:

@@ -218,8 +218,8 @@ class Oracle:
     async def record_backlogs(self, runner: Runner, experiment: Experiment) -> None:
         """Record both orders of two actions, with the workers paused until both actions have ended.
 
-        A correct application may merge or skip background jobs that pile up in its queue. The result is therefore added
-        to the allowed results, unless the run seems to contain a race itself.
+        A correct application may merge or skip background jobs that pile up in its queue. The result is therefore only
+        a doubt, unless the run seems to contain a race itself: see ``Tolerance.MERGED_JOBS``.
         """
         for schedule in experiment.serial_schedules:
             actions = [task for task in schedule if isinstance(task, str)]
@@ -229,11 +229,7 @@ class Oracle:
                 serial = [*alone[0], *self._recordings[runner, schedule][-1].workload.steps]
                 steps = backlog.workload.steps
                 has_race = _has_interleaved(steps, alone) or _has_acted_on_stale_data(steps, serial)
-                self._backlogs[runner, schedule] = [] if has_race else [backlog.observation]
-
-    @property
-    def allowed_backlogs(self) -> set[Schedule]:
-        return {schedule for (_, schedule), observations in self._backlogs.items() if observations}
+                self._backlogs[runner, schedule] = [] if has_race else [backlog.observation._replace(is_backlog=True)]
 
 
 def _statuses(recording: Recording) -> list[int]:
