@@ -197,3 +197,8 @@ def test_a_retry_hides_no_server_error_in_a_race() -> None:
     retried = answer(200)._replace(is_response_ordered=False, retried_error=answer(500).response)
     assert signature(checker, Observation([retried], [PAID])) is None
     assert signature(replace(checker, is_race=True), Observation([retried], [PAID])) == "changed response.status"
+
+
+def test_other_damage_does_not_hide_a_wrong_time() -> None:
+    wrong = held(100, until=100 + 3600)
+    assert signature(HOLD, wrong._replace(data=[*wrong.data, row("log", id=1)])) == "changed seats.until, extra log"
