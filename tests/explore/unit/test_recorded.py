@@ -68,6 +68,14 @@ def test_a_login_is_ambient_unless_the_request_changes_the_user() -> None:
     assert ambient == {"PUT /notes/{id} #1": True, "PUT /notes/{id} #2": True, "PUT /me": False}
 
 
+def test_a_check_is_not_ambient_if_a_route_that_changes_its_table_uses_the_same_data() -> None:
+    block = recorded("PUT /block", 1, "", [row("users", id=1, name="blocked")])
+    counting = block._replace(steps=[*block.steps, step("SELECT", "notes")])
+    for request, is_ambient in (block, True), (counting, False):
+        kinds = [kind for kind in classify([*TRAFFIC, request]).kinds if "notes" in kind.name]
+        assert [LOGIN.point in kind.ambient for kind in kinds] == [is_ambient] * 2
+
+
 def test_nothing_is_ambient_in_a_few_routes() -> None:
     assert not any(kind.ambient for kind in classify(TRAFFIC[:3]).kinds)
 

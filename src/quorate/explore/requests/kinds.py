@@ -5,7 +5,7 @@ changes nothing still counts, because saving a whole row unchanged can undo the 
 
 Most requests check a login, and some also store a timestamp for it. These statements would make all requests conflict.
 Such a statement is called ambient, and no race is planned around it, unless the request also names or changes a row of
-its table.
+its table, or conflicts with a request that changes that table.
 """
 
 from collections import Counter, defaultdict
@@ -139,6 +139,20 @@ class _Analysis:
         return changes | {Column(_resource(entry), _REMOVED): True for entry in originals.values()}
 
 
+class _Work(NamedTuple):
+    """What a request does besides its ambient statements."""
+
+    footprint: Footprint
+    changed: frozenset[str]
+    """The tables and keys in which it changes more than bookkeeping."""
+
+    @classmethod
+    def of(cls, analysis: _Analysis, ambient: Collection[Point], bookkeeping: set[Column]) -> "_Work":
+        changed = {column for column, is_real in analysis.changes.items() if is_real} - bookkeeping
+        footprint = union(step.footprint for step in own_steps(analysis.recorded.steps, ambient))
+        return cls(footprint, frozenset(_footprint_names(changed)))
+
+
 def own_steps(steps: Iterable[Step], ambient: Collection[Point]) -> list[Step]:
     """Return the steps without the first occurrence of each ambient statement. Later ones count as real work."""
     return [step for step in steps if step.point not in ambient or step.occurrence > 1]
@@ -156,7 +170,7 @@ def classify(recorded: Sequence[RecordedRequest], unique: Collection[tuple[str, 
     groups: dict[str, dict[tuple[str, ...], list[_Analysis]]] = defaultdict(lambda: defaultdict(list))
     pages: dict[tuple[Point, ...], str] = {}
     for analysis in sorted(successes, key=lambda analysis: analysis.route):
-        steps = own_steps(analysis.recorded.steps, _ambient_for(analysis, ambient, bookkeeping))
+        steps = own_steps(analysis.recorded.steps, _ambient_for(analysis, ambient, bookkeeping, ()))
         route = analysis.route
         # Skip a request without effects only if its method is safe, such as GET. Other requests are kept, because a
         # replay may show that they start work later.
@@ -171,6 +185,7 @@ def classify(recorded: Sequence[RecordedRequest], unique: Collection[tuple[str, 
     ages = _first_appearances(recorded)
     columns = {reference.column for analysis in successes for reference in analysis.references}
     rejected = _rejected_after(analyses, ambient)
+    rivals = {_Work.of(analysis, ambient, bookkeeping) for analysis in successes}
     kinds = []
     for route, variants in groups.items():
         for number, (signature, members) in enumerate(sorted(variants.items()), 1):
@@ -183,7 +198,7 @@ def classify(recorded: Sequence[RecordedRequest], unique: Collection[tuple[str, 
             kind = RequestKind(
                 name=f"{route} #{number}" if len(variants) > 1 else route,
                 samples=[_sample(member, columns, ages) for member in members],
-                ambient=_ambient_for(members[0], ambient, bookkeeping),
+                ambient=_ambient_for(members[0], ambient, bookkeeping, rivals),
                 updated=frozenset(column.table for column in changes if column.name not in (_ADDED, _REMOVED)),
                 has_written=bool(signature),
                 contenders=[
@@ -321,17 +336,20 @@ def _is_plain_insert(step: Step) -> bool:
     return step.point.operation in ("INSERT", "COMMIT") and not has_conflict_clause
 
 
-def _ambient_for(analysis: _Analysis, ambient: Collection[Point], bookkeeping: set[Column]) -> frozenset[Point]:
+def _ambient_for(
+    analysis: _Analysis, ambient: Collection[Point], bookkeeping: set[Column], rivals: Collection[_Work]
+) -> frozenset[Point]:
     """Return the ambient statements that have nothing to do with a request's own work."""
-    steps = analysis.recorded.steps
-    written = {name.lower() for step in own_steps(steps, ambient) for _, name in step.footprint.writes}
+    steps, (footprint, changed) = analysis.recorded.steps, _Work.of(analysis, ambient, bookkeeping)
+    written = {name.lower() for _, name in footprint.writes}
+    # A check that most routes make, such as whether an auction is open, can form a cycle with such a request.
+    contested = {name for rival in rivals if rival.footprint.conflicts_with(footprint) for name in rival.changed}
     named = _footprint_names(reference.column for reference in analysis.references)
     # An ambient write can also do the request's own work, so check which tables have really changed. For example, a
     # framework may save the session in every request, but only some requests modify the session.
-    changed = _footprint_names({column for column, is_real in analysis.changes.items() if is_real} - bookkeeping)
     relevant = set()
     for step in steps:
-        tables = changed - written if step.footprint.writes else changed | written | named
+        tables = changed - written if step.footprint.writes else changed | written | named | contested
         if not _names(step.footprint).isdisjoint(tables):
             relevant.add(step.point)
     return frozenset(ambient).difference(relevant)
