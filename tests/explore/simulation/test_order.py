@@ -9,6 +9,7 @@ from tests.explore.support import programs
 from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Program, Simulation
 
+from quorate.explore import scenario
 from quorate.explore.explain.findings import Verdict
 from quorate.explore.reports import earlier
 
@@ -103,3 +104,21 @@ def test_an_earlier_finding_is_tried_first_and_is_fixed_only_after_a_complete_se
     assert fixed.outcomes[0].routes == found[0].outcome.routes
     assert earlier.progress(known, fixed) == (known, [])
     assert earlier.progress(known, replace(fixed, untried=1)) == ([], known)
+    assert earlier.progress(known, fixed, "other settings") == ([], [])
+    assert earlier.progress([known[0]._replace(is_timer=True)], fixed) == ([], [])
+
+
+def test_a_finding_of_two_routes_is_not_fixed_by_a_change_in_one(tmp_path: Path) -> None:
+    routes = {"pay": programs.write_twice, "refund": programs.write_twice}
+    [finding] = Simulation({"web": Program(routes)}, "races = false").search(tmp_path).findings
+    routes[finding.outcome.routes[0]] = programs.increment
+    again = Simulation({"web": Program(routes)}, "races = false").search(tmp_path)
+    assert earlier.progress([earlier.EarlierFinding.of(finding)], again) == ([], [])
+
+
+def test_ignoring_data_changes_the_settings_under_which_a_finding_counts_as_fixed(tmp_path: Path) -> None:
+    settings = []
+    for line in "", "budget = '5m'", "ignore = ['stock']":
+        (tmp_path / "explore.toml").write_text(f"services = ['redis']\napps.web = '$PORT'\nactions.a = 'a'\n{line}")
+        settings.append(earlier.settings_of(scenario.load(tmp_path / "explore.toml")))
+    assert settings[0] == settings[1] != settings[2]

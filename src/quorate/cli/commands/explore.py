@@ -184,7 +184,7 @@ def _search(
     result = masked(search.result, search.secrets)
     _write_reports(arguments, result)
     if findings_file:
-        _keep_findings(findings_file, options.earlier, result)
+        _keep_findings(findings_file, options.earlier, result, earlier.settings_of(scenario))
     terminal.finish(result)
     if arguments.json == "-":
         sys.stdout.write(json_report.render(result))
@@ -201,12 +201,12 @@ def _search(
     return exit_status(result, allows_partial=arguments.allow_partial)
 
 
-def _keep_findings(path: Path, known: Sequence[earlier.EarlierFinding], result: Result) -> None:
-    fixed, untested = earlier.progress(known, result)
+def _keep_findings(path: Path, known: Sequence[earlier.EarlierFinding], result: Result, settings: str) -> None:
+    fixed, untested = earlier.progress(known, result, settings)
     for finding in fixed:
         report(f"fixed since the previous search: {finding.title}")
     try:
-        earlier.write(path, [*map(earlier.EarlierFinding.of, result.findings), *untested])
+        earlier.write(path, [*(earlier.EarlierFinding.of(found, settings) for found in result.findings), *untested])
     except OSError as error:
         report(f"cannot save {path} ({error.strerror}), so the next search will not begin with these findings")
 

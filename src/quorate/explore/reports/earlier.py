@@ -1,5 +1,6 @@
 """Keeps the findings of a search beside its recording, so that the next search tries them first."""
 
+import hashlib
 import json
 import os
 import tempfile
@@ -11,6 +12,7 @@ from quorate import formats
 from quorate.errors import UsageError
 from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result, Verdict
 from quorate.explore.reports import text
+from quorate.explore.scenario import Scenario
 
 _RIGHT: Final = (Verdict.PASSED, Verdict.RECOVERED, Verdict.EQUIVALENT, Verdict.IRREGULAR)
 
@@ -24,11 +26,16 @@ class EarlierFinding(NamedTuple):
     routes: Sequence[str]
     is_race: bool
     is_timer: bool
+    other_routes: Sequence[Sequence[str]] = ()
+    """The routes of its other experiments."""
+    settings: str = ""
+    """The ``settings_of`` its scenario."""
 
     @classmethod
-    def of(cls, finding: Finding) -> "EarlierFinding":
-        outcome = finding.outcome
-        return cls(_id_of(outcome), text.title(finding), sorted(outcome.routes), outcome.race, bool(outcome.when))
+    def of(cls, finding: Finding, settings: str = "") -> "EarlierFinding":
+        outcome, title = finding.outcome, text.title(finding)
+        others = sorted({tuple(sorted(other.routes)) for other in finding.others})
+        return cls(_id_of(outcome), title, sorted(outcome.routes), outcome.race, bool(outcome.when), others, settings)
 
     @property
     def case_id(self) -> str:
@@ -46,12 +53,22 @@ class Progress(NamedTuple):
     untested: list[EarlierFinding]
 
 
-def progress(earlier: Sequence[EarlierFinding], result: Result) -> Progress:
-    """Sort the earlier findings. One is fixed only if a complete search finds nothing in its routes."""
+def settings_of(scenario: Scenario) -> str:
+    """Return a checksum of the settings that can make a finding disappear without a fix."""
+    tested = scenario.races, scenario.later, scenario.quiet, sorted(scenario.retry), scenario.skip
+    one_copy = [app.name for app in scenario.apps if app.one_copy]
+    return hashlib.sha256(repr((tested, one_copy, scenario.ignore, scenario.check)).encode()).hexdigest()[:8]
+
+
+def progress(earlier: Sequence[EarlierFinding], result: Result, settings: str = "") -> Progress:
+    """Sort the earlier findings. One is fixed only if an equally strict, complete search finds its routes right."""
     fixed, untested = [], []
     for finding in earlier:
         related = [outcome for outcome in result.outcomes if finding.is_about(outcome.routes, is_race=outcome.race)]
-        if related and result.is_complete and all(outcome.verdict in _RIGHT for outcome in related):
+        is_tested = settings == finding.settings and any(bool(outcome.when) == finding.is_timer for outcome in related)
+        others = [sorted(routes) for routes in finding.other_routes]
+        related += [each for each in result.outcomes if each.race == finding.is_race and sorted(each.routes) in others]
+        if is_tested and result.is_complete and all(outcome.verdict in _RIGHT for outcome in related):
             fixed.append(finding)
         elif not result.is_complete and not any(outcome.verdict is Verdict.WRONG for outcome in related):
             untested.append(finding)
