@@ -130,14 +130,22 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
 ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
 """
+PAYMENTS = ORDERS.replace(
+    "if is_new:",
+    """is_new = is_new and not db.execute("SELECT 1 FROM paid WHERE no = %s", [number]).fetchone()
+            if is_new and state == "pay":
+                db.execute("INSERT INTO paid VALUES (%s)", [number])
+            elif is_new:""",
+)
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("app", [ORDERS, PAYMENTS], ids=["two updates", "write skew"])
 @pytest.mark.parametrize("constraint", ["UNIQUE", ""])
-def test_two_routes_meet_on_a_unique_number_or_else_are_a_gap(tmp_path: Path, constraint: str) -> None:
-    (tmp_path / "orders.py").write_text(ORDERS)
+def test_two_routes_meet_on_a_unique_number_or_else_are_a_gap(tmp_path: Path, constraint: str, app: str) -> None:
+    (tmp_path / "orders.py").write_text(app)
     (tmp_path / "schema.sql").write_text(
-        f"CREATE TABLE orders (id int PRIMARY KEY, no text {constraint}, state text);"
+        f"CREATE TABLE orders (id int PRIMARY KEY, no text {constraint}, state text); CREATE TABLE paid (no text);"
         "INSERT INTO orders VALUES (1, '701', 'new'), (2, '702', 'new')"
     )
     scenario = tmp_path / "explore.toml"

@@ -12,7 +12,7 @@ import json
 import re
 import time
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
@@ -77,6 +77,18 @@ class _Replayed(NamedTuple):
         has_all = all(step.point in points or step.point.operation == "COMMIT" for step in other.workload.steps)
         return has_all and not other.kind.updated and route_of(self.kind.name) == route_of(other.kind.name)
 
+    def tables_to_meet_in(self, other: "_Replayed") -> Set[str]:
+        """Return the tables that both update, or else those of a write skew, in which each reads the other's write."""
+        both = self.kind.updated & other.kind.updated
+        own, others = self._writes_read_by(other), other._writes_read_by(self)
+        is_updated = any(is_named(table, own | others) for table in self.kind.updated | other.kind.updated)
+        return both or (own | others if own and others and is_updated else set())
+
+    def _writes_read_by(self, other: "_Replayed") -> set[str]:
+        queries = [step for step in other.workload.steps if step.digest is not None and not step.footprint.writes]
+        written = {name for _, name in self.workload.footprint.writes}
+        return {name for step in queries for name in step.point.names} & written
+
 
 class _WorkingPair(NamedTuple):
     """A pair whose guest works on the host's data."""
@@ -140,7 +152,7 @@ class TrafficCases:
         self._idle_routes = set(map(route_of, working)) - set(map(route_of, self._replayed))
         self._uncombined: list[str] = []
         self._have_met: dict[str, bool] = {}
-        """For each tried pair of routes that update one table, whether they have used the same row."""
+        """For each tried pair of routes that must meet in a table, whether they have used the same row."""
         for first, second in permutations(self._replayed.values(), 2):
             first.oracle.noise.adopt_caches(second.oracle.noise)
 
@@ -173,7 +185,7 @@ class TrafficCases:
             line = f"gap | never_met | {routes}"
             if not have_met and line not in self._scenario.accept:
                 yield tr(
-                    "Races of {routes}, because they update one table but never met on a row. Add a test that sends "
+                    "Races of {routes}, because they share a table but never met on a row. Add a test that sends "
                     "both for the same row. If they cannot share one, set accept = {lines}.",
                     routes=routes,
                     lines=json.dumps([line], ensure_ascii=False),
@@ -257,9 +269,9 @@ class TrafficCases:
         if runner.has_had_fault:
             # Otherwise, an error left over from an earlier fault would be attributed to the pair.
             runner.replace_processes()
-        first, second = (self._replayed[name].kind if name in self._replayed else None for name in names)
+        first, second = map(self._replayed.get, names)
         routes = sorted(set(map(route_of, names)))
-        must_meet = bool(len(routes) == 2 and first and second and first.updated & second.updated)
+        must_meet = bool(len(routes) == 2 and first and second and first.tables_to_meet_in(second))
         found = []
         for pair in candidates:
             working = await self._try_pair(runner, pair, names)
@@ -313,7 +325,7 @@ class TrafficCases:
         if not _works(host_first[0], pair.sample.status, must_write=True) and runner.replace_disturbed_processes():
             host_first = await runner.record(tuple(oracle.case.actions))
         _require_success(pair.sample, host_first[0], must_write=True)
-        have_met = _have_met(pair.host.updated & pair.guest.updated, runner.seed, host_first, guest_first)
+        have_met = _have_met(host.tables_to_meet_in(guest), runner.seed, host_first, guest_first)
         return _WorkingPair(pair, oracle, guest_first, has_changed or not pair.guest.updated, host_first, have_met)
 
     async def _plan_pair(self, runner: Runner, working: _WorkingPair) -> Batch:
