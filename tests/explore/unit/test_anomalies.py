@@ -81,6 +81,14 @@ def test_the_statements_name_a_race(history: str, expected: str) -> None:
     assert race(history).cause.anomaly.name == expected
 
 
+@pytest.mark.parametrize("check", ["(SELECT sum(n) FROM t) > 1", "NOT EXISTS (SELECT 1 FROM t WHERE n = 0)"])
+def test_writes_to_two_rows_that_check_each_other_in_a_subquery_are_a_write_skew(check: str) -> None:
+    first, other = (event(f"{label} UPDATE t SET n = 0 WHERE id = {id_} AND {check}") for label, id_ in ("A1", "B2"))
+    events = [replace(first, fault="paused before its commit"), other, replace(first, fault="resumed")]
+    outcome = ExperimentOutcome("pause", "", Verdict.WRONG, race=True, events=events)
+    assert explain(outcome, FaultFree()).cause.anomaly is Anomaly.WRITE_SKEW
+
+
 def test_no_update_is_lost_if_only_a_response_is_wrong() -> None:
     outcome = race("A SELECT n FROM t; B UPDATE t SET m = 1 WHERE id = 1; A UPDATE t SET n = 1 WHERE id = 1")
     response = Change(ChangeKind.EXTRA, DataEntry(EntryKind.RESPONSE, "PUT /t", {}))

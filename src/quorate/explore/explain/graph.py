@@ -28,6 +28,7 @@ from quorate.faults.protocols.sql_request import SqlRequest
 _NOT_EXECUTED: Final = ("paused", "refused")
 _DATA_SELECTORS: Final = ("key", "path", "topic")
 _WHERE: Final = re.compile(r"\bWHERE\b", re.IGNORECASE)
+_SUBQUERY: Final = re.compile(r"(?:NOT )?(?:EXISTS ?)?\( ?SELECT\b(?:[^()]|\([^()]*\))*\)", re.IGNORECASE)
 _EQUALITY: Final = re.compile(r"(\w+) ?(?:=|IN ?\() ?\$(\d+)(?![\d,])", re.IGNORECASE)
 _GUARDED: Final = re.compile(r"\b(\w+) ?= ?\(?(?:\w+\.)?\1 ?[-+].*\bWHERE\b.*\b\1\b", re.IGNORECASE)
 
@@ -78,7 +79,9 @@ class Access:
 
     def can_see(self, write: "Access") -> bool:
         """Return whether a write may change the result of this read."""
-        return not self.reads.isdisjoint(write.writes) and self._may_share_rows(write)
+        # The condition of a write does not limit the rows that its subquery reads.
+        may_read_rows = self.service == write.service if self.writes else self._may_share_rows(write)
+        return not self.reads.isdisjoint(write.writes) and may_read_rows
 
     def names_row_of(self, write: "Access") -> bool:
         """Return whether this query names or has returned the row of a write, as opposed to only its table."""
@@ -120,7 +123,8 @@ class Access:
     @cached_property
     def _conditions(self) -> dict[str, str | bytes]:
         """The values that the statement's rows must have, in the columns that it does not change itself."""
-        for text, values in self._parsed:
+        for whole, values in self._parsed:
+            text = _SUBQUERY.sub("()", whole) if self.writes else whole
             parts = _WHERE.split(text)
             if len(parts) == 2 and not re.search(r"\b(?:OR|JOIN|NOT)\b", text, re.IGNORECASE):
                 assigned = re.findall(r"(\w+) ?=", parts[0])
