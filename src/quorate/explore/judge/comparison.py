@@ -351,11 +351,12 @@ class Checker:
 
     def _with_same_data(self, serial: Observation) -> list[Observation]:
         """Return the serial runs with the same actions that differ from this one only in their caches."""
+        return [run for run in self._alike(serial) if run is serial or self._differ_in_caches(run.data, serial.data)]
 
-        def data_of(run: Observation) -> Counter[DataEntry]:
-            return self.noise.apply(entry for entry in run.data if not self._is_cached(entry))
-
-        return [run for run in self._alike(serial) if run is serial or data_of(run) == data_of(serial)]
+    def _differ_in_caches(self, *versions: Sequence[DataEntry]) -> bool:
+        """Return whether two versions of the data differ in nothing else."""
+        one, other = (self.noise.apply(entry for entry in data if not self._is_cached(entry)) for data in versions)
+        return one == other
 
     @cached_property
     def _judged_keys(self) -> set[str]:
@@ -376,7 +377,10 @@ class Checker:
             return Tolerance.CACHE
         is_judged = bool(observation.later_reads) and entry.resource in self._judged_keys
         if is_judged or change.kind is ChangeKind.MISSING:
-            is_guessed = key_family(entry.resource) in self.noise.guessed_caches
+            # If a writing request changes nothing else, the key may be the only copy of its write.
+            is_write = not is_judged and not all(action.is_safe for action in serial.actions)
+            is_only_copy = is_write and self._differ_in_caches(self.seed, serial.data)
+            is_guessed = is_only_copy or key_family(entry.resource) in self.noise.guessed_caches
             return Tolerance.POSSIBLE_CACHE if is_guessed else Tolerance.CACHE
         resources = {other.resource for run in self._alike(serial) for other in self.noise.apply(run.data)}
         return Tolerance.UNREAD_CACHE if entry.resource not in resources or change.columns == [EXPIRES] else None
