@@ -68,7 +68,7 @@ class _Replayed(NamedTuple):
         return bool(effects_of(self.workload.steps) or self.workload.irregular)
 
     def includes(self, other: "_Replayed") -> bool:
-        """Return whether this kind makes it unnecessary to race ``other`` against other kinds.
+        """Return whether this kind's races against other kinds probably cover those of ``other``.
 
         That is so if both have the same route, this kind sends all statements of ``other``, and ``other`` updates no
         existing entry.
@@ -208,17 +208,18 @@ class TrafficCases:
         """Return the sources of experiments, most promising first. Pairs that update the same table lead the list."""
         ranked: list[tuple[int, Source]] = []
         replays = list(self._replayed.values())
-        # Do not race a kind with other kinds if a larger kind of the same route covers it (``_Replayed.includes``).
-        # This happens when a route sometimes adds or deletes more rows.
+        # A route that sometimes adds or deletes more rows has several kinds. The pairs of the smaller ones come last.
         largest: list[_Replayed] = []
         for replayed in sorted(replays, key=lambda replayed: -len(replayed.workload.steps)):
             if not any(other.includes(replayed) for other in largest):
                 largest.append(replayed)
-        for first, second in combinations(sorted(largest, key=lambda replayed: replayed.kind.name), 2):
+        leading = {replayed.kind.name for replayed in largest}
+        for first, second in combinations(replays, 2):
             names = [first.kind.name, second.kind.name]
             if self._selection.has_case(names) and any(self._planner.races(first.workload, second.workload)):
                 source = self._pairs(pairs.of_two_kinds(first.kind, second.kind), names)
-                ranked.append((0 if first.kind.updated & second.kind.updated else 3, source))
+                rank = 0 if first.kind.updated & second.kind.updated else 3
+                ranked.append((rank if leading.issuperset(names) else 6, source))
         for replayed in replays:
             name = replayed.kind.name
             has_races = any(self._planner.races(replayed.workload, replayed.workload))
