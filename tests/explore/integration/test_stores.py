@@ -252,6 +252,7 @@ def test_redis(with_redis: Cluster) -> None:
             "changed Redis key db3/job: state is done, expected new",
             "extra Redis key db3/cache: value=a, (expires)=true",
             "extra Redis key db3/due: member=job, score=5",
+            "extra Redis key db3/events: (pending in group)=workers, type=paid",
             r"extra Redis key db3/list\xff: member.n=1",
             "extra record db3/events: type=paid",
         ]

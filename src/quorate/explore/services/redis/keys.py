@@ -23,6 +23,15 @@ local function expiring_fields(key, fields)
     end
     return expiring
 end
+local function pending_entries(key)
+    local pending = {}
+    for _, group in ipairs(redis.call('XINFO', 'GROUPS', key)) do
+        for _, entry in ipairs(redis.call('XPENDING', key, group[2], '-', '+', 1000000000)) do
+            pending[#pending + 1] = {group[2], entry[1]}
+        end
+    end
+    return pending
+end
 local cursor, keys, found = '0', KEYS, {}
 if ARGV[1] == 'all' then keys = redis.call('KEYS', '*') end
 if ARGV[1] == 'scan' then cursor, keys = unpack(redis.call('SCAN', ARGV[2], 'COUNT', 2000)) end
@@ -33,7 +42,8 @@ for _, key in ipairs(keys) do
         local value = redis.call(read[1], key, unpack(read, 2))
         local expiring = kind == 'hash' and expiring_fields(key, value) or {}
         local needs_dump = ARGV[1] ~= 'all' and (kind == 'stream' or not reads[kind] or #expiring > 0)
-        found[#found + 1] = {key, kind, ttl, value, expiring, needs_dump and redis.call('DUMP', key) or ''}
+        local dump, pending = needs_dump and redis.call('DUMP', key) or '', kind == 'stream' and pending_entries(key)
+        found[#found + 1] = {key, kind, ttl, value, expiring, dump, pending or {}}
     end
 end
 return {cursor, cmsgpack.pack(found)}
@@ -85,6 +95,8 @@ class Key(NamedTuple):
     expiring_fields: Sequence[bytes]
     dump: bytes
     """The result of DUMP, if ``value`` is not enough to restore the key, and the key is on a large server."""
+    pending: Sequence[Sequence[bytes]] = ()
+    """The group and the id of each entry of a stream that was delivered, but not acknowledged."""
 
     @property
     def id(self) -> str:
@@ -122,6 +134,10 @@ class Key(NamedTuple):
             yield (
                 entry if self.ttl_ms < 0 else replace(entry, fields=fields | {EXPIRES: "true"}, ttl=self.ttl_ms / 1000)
             )
+        records = dict(self.value) if self.pending else {}
+        for group, record in self.pending:
+            fields = {"(pending in group)": payloads.text(group)} | _named_fields(records.get(record, []))
+            yield DataEntry(EntryKind.KEY, resource, fields)
 
     def _members(self) -> list[dict[str, str]]:
         match self.kind:
@@ -148,10 +164,12 @@ def is_volatile(row: str) -> bool:
 
 def parse(database: int, packed: bytes) -> Iterator[Key]:
     """Yield the keys from ``READ``, with the members of hashes and sets in an order that a restore does not change."""
-    for name, kind, ttl_ms, value, expiring, dump in msgpack.unpackb(packed, raw=True):
+    for name, kind, ttl_ms, value, expiring, dump, pending in msgpack.unpackb(packed, raw=True):
         if kind == b"hash":
             value = [part for pair in _pairs(value) for part in pair]
-        yield Key(database, name, kind, ttl_ms, sorted(value) if kind == b"set" else value, sorted(expiring), dump)
+        elif kind == b"set":
+            value = sorted(value)
+        yield Key(database, name, kind, ttl_ms, value, sorted(expiring), dump, pending)
 
 
 def _registers(value: bytes) -> bytes | None:
