@@ -14,12 +14,13 @@ from urllib.parse import urlsplit
 import pymysql
 import pytest
 from pymysql.constants import CLIENT
-from tests.explore.integration.test_stores import changes
+from tests.explore.integration.test_stores import Watcher, changes
 from tests.explore.support.mysql_recipes import port_recipe
 from tests.explore.support.restores import SEEDS, SIZES, check_restores
 from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
 from tests.support import databases
 from tests.support.clusters import running_cluster
+from tests.support.fault_policies import through_proxy
 
 from quorate.explore.common.footprints import Catalog, ForeignKey
 from quorate.explore.services.mysql.store import MySqlStore
@@ -165,6 +166,28 @@ def test_a_value_of_more_than_half_a_packet_is_restored(url: str) -> None:
     execute(url, "CREATE TABLE files (n int, content longblob) SELECT 0 AS n, repeat('x', 9000000) AS content").close()
     update = "UPDATE files SET n = length(content) + @@max_allowed_packet"
     assert changes(lambda: MySqlStore(url), lambda: execute(url, update).close())[0].endswith("25777216, expected 0")
+
+
+def test_changed_privileges_and_global_variables_are_gaps(url: str) -> None:
+    store, address = MySqlStore(url), urlsplit(url).netloc.rpartition("@")[2]
+
+    def gaps_after(script: str) -> set[str]:
+        def client(port: int) -> None:
+            execute(url.replace(address, f"127.0.0.1:{port}"), script).close()
+
+        through_proxy("mysql", address, client, Watcher(store))
+        asyncio.run(store.read_schema())
+        return set(store.gaps)
+
+    execute(url, "CREATE USER clerk; SET GLOBAL max_connect_errors = 100").close()
+    try:
+        asyncio.run(store.keep_schema())
+        assert gaps_after("SET GLOBAL max_connect_errors = 100; CREATE TABLE other (id int)") == set()
+        assert gaps_after("SET @@global.max_connect_errors = 101") == {"variable max_connect_errors"}
+        assert "account clerk@%" in gaps_after("GRANT SELECT ON history TO clerk")
+    finally:
+        execute(url, "DROP USER clerk").close()
+        asyncio.run(store.close())
 
 
 def test_a_query_locks_the_gap_where_a_restore_has_deleted_a_row(url: str) -> None:

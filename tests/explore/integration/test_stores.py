@@ -47,6 +47,18 @@ def with_redis() -> Iterator[Cluster]:
         yield cluster
 
 
+class Watcher(FaultPolicy):
+    """Shows the requests to a store, as the search does."""
+
+    keeps_values = True
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    def arrived(self, exchange: Exchange) -> None:
+        self._store.observe(exchange.request)
+
+
 def changes(open_store: Callable[[], Store], application: Callable[[], object]) -> list[str]:
     """Return what the application changes, after checking that a restore undoes it and lets it happen again."""
 
@@ -185,12 +197,6 @@ def test_postgres_names_what_it_cannot_restore(database: str) -> None:
 def test_postgres_receives_the_committed_notifications_that_no_app_does(database: str) -> None:
     store = PostgresStore(database)
 
-    class Watcher(FaultPolicy):
-        keeps_values = True
-
-        def arrived(self, exchange: Exchange) -> None:
-            store.observe(exchange.request)
-
     def client(port: int) -> None:
         with psycopg.connect(database, port=port, autocommit=True) as connection:
             connection.execute("NOTIFY Orders, '1'")
@@ -198,12 +204,25 @@ def test_postgres_receives_the_committed_notifications_that_no_app_does(database
             connection.execute("BEGIN; NOTIFY orders, '3'; ROLLBACK")
             connection.execute("LISTEN jobs; NOTIFY jobs")
 
-    through_proxy("postgres", urlsplit(database).netloc.rpartition("@")[2], client, Watcher())
+    through_proxy("postgres", urlsplit(database).netloc.rpartition("@")[2], client, Watcher(store))
     try:
         messages = [(each.resource, each.fields["message"]) for each in store.take_messages()]
         assert messages == [("orders", "1"), ("Paid", "2")]
     finally:
         asyncio.run(store.close())
+
+
+def test_alter_system_is_a_gap(database: str) -> None:
+    store = PostgresStore(database)
+
+    def client(port: int) -> None:
+        with psycopg.connect(database, port=port, autocommit=True) as connection:
+            connection.execute("SELECT 'ALTER SYSTEM'")
+            assert not store.gaps
+            connection.execute("ALTER SYSTEM SET work_mem = '5MB'")
+
+    through_proxy("postgres", urlsplit(database).netloc.rpartition("@")[2], client, Watcher(store))
+    assert set(store.gaps) == {"ALTER SYSTEM"}
 
 
 def test_a_hyperloglog_is_compared_by_its_members(with_redis: Cluster) -> None:
@@ -230,6 +249,8 @@ def test_a_changed_setting_of_redis_is_a_gap(with_redis: Cluster) -> None:
         asyncio.run(store.take_baselines())
         assert asyncio.run(gaps_after("CONFIG", "GET", "timeout")) == set()
         assert asyncio.run(gaps_after("CONFIG", "SET", "timeout", "77")) == {"redis CONFIG"}
+        library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)"
+        assert asyncio.run(gaps_after("FUNCTION", "LOAD", library)) == {"redis CONFIG", "redis FUNCTION"}
 
 
 def test_redis(with_redis: Cluster) -> None:

@@ -14,7 +14,9 @@ from quorate.explore.services.store import DECISION_LOG
 
 _USER_SCHEMAS: Final = f"NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema', '{OWN_SCHEMA}')"
 _IS_OWN_TRIGGER: Final = f"LEFT(trigger_name, {len(OWN_SCHEMA)}) = '{OWN_SCHEMA}'"
-_COUNTERS: Final = "SHOW GLOBAL STATUS WHERE Variable_name REGEXP '^Com_(create|alter|drop|rename|truncate)'"
+_COUNTERS: Final = (
+    "SHOW GLOBAL STATUS WHERE Variable_name REGEXP '^Com_(create|alter|drop|rename|truncate|grant|revoke)'"
+)
 """Counts the statements that have changed a definition. That is much faster than reading the definitions."""
 _UNLOGGED_WRITES: Final = ("Com_truncate", "Com_alter_table", "Com_rename_table")
 _TABLES: Final = f"""
@@ -200,5 +202,7 @@ class Definitions:
             for column in table.columns:
                 add_part("column", schema, name, column.name, column.type)
         for user, host in self._list(_ACCOUNTS):
-            objects[f"account {user}@{host}"] = SchemaObject("", f"DROP USER {quoted(user)}@{quoted(host)}", "")
+            account = f"{quoted(user)}@{quoted(host)}"
+            grants = sorted(self._connection.execute(f"SHOW GRANTS FOR {account}"))
+            objects[f"account {user}@{host}"] = SchemaObject(str(grants), f"DROP USER {account}", "")
         return objects

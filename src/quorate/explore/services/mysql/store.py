@@ -22,6 +22,8 @@ from quorate.explore.common.footprints import Catalog
 from quorate.explore.services.large_table import BASELINE, LargeTable, LargeTables, baseline_of
 from quorate.explore.services.schema import Schema
 from quorate.explore.services.store import DECISION_LOG, Contents, SqlStore, StoreBusyError, StoreError
+from quorate.faults.protocols.sql_request import SqlRequest
+from quorate.faults.request import Request
 
 with importing("mysql", "Searching an application on MySQL or MariaDB"):
     import pymysql
@@ -65,6 +67,31 @@ class MySqlStore(SqlStore):
         self._large = LargeTables()
         self._measured: set[MySqlTable] = set()
         """The tables that ``take_baselines`` has found small or large."""
+        self._variables: Mapping[str, str] = {}
+        """The global variables at the latest ``keep_schema``."""
+        self._assigned: set[str] = set()
+        """The words of the statements that have set a global variable since the latest ``read_schema``."""
+
+    def observe(self, request: Request) -> None:
+        for statement in request.statements if isinstance(request, SqlRequest) else ():
+            words = {name.lower() for name in statement.names} if statement.command == "SET" else set()
+            if words & {"global", "persist"}:
+                self._assigned |= words
+
+    async def keep_schema(self) -> None:
+        await super().keep_schema()
+        self._variables = await self._read_variables()
+
+    async def read_schema(self) -> list[DataEntry]:
+        assigned, self._assigned = self._assigned & self._variables.keys(), set()
+        present = await self._read_variables() if assigned else {}
+        for name in assigned:
+            if present.get(name) != self._variables[name]:
+                self._gaps[f"variable {name}"] = f"The runs after SET GLOBAL {name}, which the search cannot undo."
+        return await super().read_schema()
+
+    async def _read_variables(self) -> dict[str, str]:
+        return dict(await self._run("read", partial(self._execute, "SHOW GLOBAL VARIABLES")))
 
     async def catalog(self) -> Catalog:
         return await self._run("read", lambda: self._definitions.catalog)

@@ -1,5 +1,6 @@
 """The state of a PostgreSQL database: its tables, materialized views, large objects, definitions and notifications."""
 
+import re
 from collections import ChainMap
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -24,6 +25,7 @@ from quorate.explore.services.postgres.notifications import Listener
 from quorate.explore.services.postgres.tables import Attribute, Cursor, Relation
 
 _SESSION: Final = "SET lock_timeout = '2s'; SET statement_timeout = 0; SET jit = off"
+_ALTER_SYSTEM: Final = re.compile(r"\balter\s+system\b", re.IGNORECASE)
 _ADVANCE_SEQUENCES: Final = """
     SELECT setval(seqrelid, least(%(first)s + mod(row_number() OVER () - 1, 1000) * 100000, seqmax), false)
     FROM pg_sequence
@@ -110,6 +112,8 @@ class PostgresStore(SqlStore):
     def observe(self, request: Request) -> None:
         if isinstance(request, SqlRequest):
             self._listener.observe(request)
+            if _ALTER_SYSTEM.search(request.statement):
+                self._gaps["ALTER SYSTEM"] = "The runs after ALTER SYSTEM, which the search cannot undo."
             written = [name for names in request.names.values() for name in names] if request.write else []
             for name in self._unreadable.keys() & written:
                 subject = self._unreadable[name]

@@ -24,7 +24,11 @@ _TIMEOUT: Final = 30 * SECOND
 _ALL_KEYS: Final = "keys"
 """The name of a large server's table. The names of a small server's keys have a slash."""
 _BATCH: Final = 5000
-_SETTINGS: Final = {"CONFIG": ("CONFIG", "GET", "*"), "ACL": ("ACL", "LIST")}
+_SETTINGS: Final = {
+    "CONFIG": ("CONFIG", "GET", "*"),
+    "ACL": ("ACL", "LIST"),
+    "FUNCTION": ("FUNCTION", "LIST", "WITHCODE"),
+}
 """For each command that changes the server itself, the command that shows its effect."""
 _APPENDS: Final = re.compile(r"[LR]PUSHX?|LTRIM|P?EXPIRE(AT)?")
 _PUBLISHES: Final = re.compile(rb"""call\s*\(\s*['"]s?publish['"]""", re.IGNORECASE)
