@@ -212,6 +212,28 @@ def test_postgres_receives_the_committed_notifications_that_no_app_does(database
         asyncio.run(store.close())
 
 
+@pytest.mark.parametrize(("order", "gaps"), [("", {"order of coupons"}), ("ORDER BY id", set())])
+def test_relying_on_the_order_of_a_large_table_is_a_gap(database: str, order: str, gaps: set[str]) -> None:
+    async def run(execute: Callable[[bytes], object]) -> None:
+        execute(b"CREATE TABLE coupons AS SELECT generate_series(1, 1500) AS id, false AS used")
+        stores = StoreSet()
+        stores.servers.append(PlacedStore("postgres", PostgresStore(database)))
+        try:
+            await stores.take_baselines()
+            saved, seed, runs = await stores.save(), await stores.read(), []
+            for _ in range(2):
+                execute(f"UPDATE coupons SET used = true WHERE id = (SELECT id FROM coupons {order} LIMIT 1)".encode())
+                runs.append(await stores.read())
+                await stores.restore(saved, ())
+            stores.compare_repetitions(seed, *runs)
+            assert set(stores.gaps) == gaps
+        finally:
+            await stores.servers[0].store.close()
+
+    with psycopg.connect(database, autocommit=True) as connection:
+        asyncio.run(run(connection.execute))
+
+
 def test_alter_system_is_a_gap(database: str) -> None:
     store = PostgresStore(database)
 

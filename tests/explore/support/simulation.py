@@ -127,6 +127,9 @@ class SimulatedServers:
         self.keys: dict[str, str] = {}
         self.clock_shift = 0
 
+    def compare_repetitions(self, seed: Sequence[DataEntry], *runs: Sequence[DataEntry]) -> None:
+        pass
+
     async def keep_schemas(self) -> None:
         pass
 

@@ -209,6 +209,10 @@ class LocalServers:
             if line not in self._accepted:
                 yield f"{text} If that does not matter, set accept = {json.dumps([line], ensure_ascii=False)}."
 
+    def compare_repetitions(self, seed: Sequence[DataEntry], *runs: Sequence[DataEntry]) -> None:
+        """Note a gap if the data of equal fault-free runs shows that a restore was incomplete."""
+        self._stores.compare_repetitions(seed, *runs)
+
     async def keep_schemas(self) -> None:
         """Make the present tables and other objects permanent, because the apps have created them at their start."""
         await self._stores.keep_schemas()

@@ -48,6 +48,8 @@ class Oracle:
         self._recordings[runner, schedule].append(recording)
         if len(self._recordings[runner, schedule]) > 1:
             self._repeated.add(schedule)
+            first = self._recordings[runner, schedule][0].observation.data
+            runner.servers.compare_repetitions(self._seeds.get(runner, runner.seed), first, data)
         # Only runs whose actions ended in the same way are compared for noise. Other runs differ for a real reason.
         endings = tuple((action.succeeded, action.status) for action in actions)
         self.noise.learn(

@@ -93,6 +93,11 @@ class SqlStore(Store):
     def gaps(self) -> Mapping[str, str]:
         return self._gaps
 
+    @property
+    def reordered_tables(self) -> Collection[str]:
+        """The tables in which ``restore`` moves rows, so that a query without a full ORDER BY may find others."""
+        return ()
+
     @abstractmethod
     async def schema(self) -> Schema:
         """Return the present definitions. This is fast unless they have changed."""

@@ -46,13 +46,29 @@ class StoreSet:
         self._kept: set[str] | None = None
         """The names of the SQL stores at the latest ``keep_schemas``."""
         self._new_databases: set[str] = set()
+        self._order_dependent: set[str] = set()
 
     @property
     def gaps(self) -> dict[str, str]:
         gaps = {subject: text for each in self.servers for subject, text in each.store.gaps.items()}
         for name in sorted(self._new_databases):
             gaps[f"database {name}"] = f"The runs after the application had created the database {name}, which stays."
+        for name in sorted(self._order_dependent):
+            gaps[f"order of {name}"] = (
+                f"The rows of {name}, because equal runs have changed different ones. The search does not restore the "
+                "order of a large table, so let the query choose its rows with ORDER BY and a unique column."
+            )
         return gaps
+
+    def compare_repetitions(self, seed: Iterable[DataEntry], *runs: Iterable[DataEntry]) -> None:
+        """Note a gap if equal fault-free runs have changed different rows of a table whose order is not restored."""
+        for each in self.servers:
+            for table in each.store.reordered_tables if isinstance(each.store, SqlStore) else ():
+                name = each.prefix + table
+                old = {entry for entry in seed if entry.resource == name}
+                changed = [old.difference(data) for data in runs]
+                if all(rows - set.intersection(*changed) for rows in changed):
+                    self._order_dependent.add(name)
 
     async def _all(self) -> list[PlacedStore]:
         found = list(self.servers)

@@ -2,7 +2,7 @@
 
 import re
 from collections import ChainMap
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, NamedTuple
 
@@ -127,6 +127,11 @@ class PostgresStore(SqlStore):
     @property
     def gaps(self) -> Mapping[str, str]:
         return ChainMap(self._gaps, self._listener.gaps, *(dict(other.gaps) for other in self._others.values()))
+
+    @property
+    def reordered_tables(self) -> Collection[str]:
+        others = [f"{name}.{table}" for name, other in self._others.items() for table in other.reordered_tables]
+        return [*self._large.current, *others]
 
     # ---- Saving and reading
 
