@@ -21,6 +21,8 @@ from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings
 from tests.support import databases
 from tests.support.clusters import running_cluster
 from tests.support.fault_policies import through_proxy
+from tests.support.limits import TIMEOUT_S
+from tests.support.processes import wait_until
 
 from quorate.explore.common.footprints import Catalog, ForeignKey
 from quorate.explore.services.mysql.store import MySqlStore
@@ -205,6 +207,31 @@ def test_a_query_locks_the_gap_where_a_restore_has_deleted_a_row(url: str) -> No
     with closing(execute(url, "BEGIN")) as first, closing(execute(url, "BEGIN")) as second:
         query = "SELECT * FROM history WHERE id = 77 FOR UPDATE NOWAIT"
         assert [connection.cursor().execute(query) for connection in (first, second)] == [0, 0]
+
+
+def test_a_purged_row_of_a_large_table_is_restored(url: str) -> None:
+    async def run() -> None:
+        store = MySqlStore(url)
+        try:
+            await store.take_baselines()
+            saved = await store.save()
+            execute(url, "DELETE FROM carts WHERE id = 3").close()
+            deleted_at = innodb_number("Trx id counter")
+            await store.read()
+            wait_until(lambda: innodb_number("Purge done for trx's n:o <") > deleted_at, TIMEOUT_S, "the purge")
+            await store.restore(saved)
+            assert await store.save() == saved
+        finally:
+            await store.close()
+
+    def innodb_number(label: str) -> int:
+        with closing(execute(url, "DO 0")) as connection, connection.cursor() as cursor:
+            cursor.execute("SHOW ENGINE INNODB STATUS")
+            return int(cursor.fetchall()[0][2].partition(label)[2].split()[0])
+
+    numbers = f"JSON_TABLE('{list(range(SIZES[-1]))}', '$[*]' COLUMNS (id FOR ORDINALITY)) AS numbers"
+    execute(url, f"CREATE TABLE carts (PRIMARY KEY (id)) SELECT id FROM {numbers}").close()
+    asyncio.run(run())
 
 
 def test_open_transaction_makes_the_store_busy_and_loses_no_trigger(url: str) -> None:

@@ -27,6 +27,11 @@ class Connection:
             cursor.execute(statement)
             return list(cursor.fetchall())
 
+    def write(self, statement: str) -> int:
+        """Return the number of rows that a statement has changed."""
+        with self._connected().cursor() as cursor:
+            return cursor.execute(statement)
+
     def stream(self, query: str) -> Iterator[tuple[Any, ...]]:
         """Yield the rows of a result that may not fit into memory."""
         with self._connected().cursor(SSCursor) as cursor:

@@ -282,11 +282,11 @@ class MySqlStore(SqlStore):
             if table.resource not in self.spared_tables and (writes := tracked.writes_for(contents[table.resource])):
                 statements[table], rewritten[tracked] = self._log(table).rewrite(writes), writes
         if statements:
-            commit_number = self._write(statements)
+            purge_number = self._write(statements)
             for tracked, writes in rewritten.items():
                 tracked.note(writes, [(key, row) for key, some in writes.items() for row in some])
-            if any(table.engine == "InnoDB" and (table in large or small[table]) for table in statements):
-                self._wait_for_purge(commit_number)
+            if purge_number is not None:
+                self._wait_for_purge(purge_number)
 
     def _load_baseline(self, table: MySqlTable, contents: Contents) -> None:
         """Make a table large just if it is large in ``contents``, with the same baseline."""
@@ -307,19 +307,25 @@ class MySqlStore(SqlStore):
             self._install_log(table)
             self._large.current[name].version = None
 
-    def _write(self, statements: Mapping[MySqlTable, Iterable[str]]) -> int:
-        """Run each table's statements in one transaction, without its triggers. Return a number for the commit."""
+    def _write(self, statements: Mapping[MySqlTable, Iterable[str]]) -> int | None:
+        """Run each table's statements in one transaction, without its triggers.
+
+        Return a number for the commit if it has deleted a row of InnoDB. The purge never reaches other commits.
+        """
+        has_deleted = False
         with ExitStack() as undo:
             self._execute("SET autocommit = 0")  # Avoid BEGIN, which would release the locks on the tables.
             undo.callback(self._execute, "SET autocommit = 1")
             self._drop_triggers(statements, undo)
             undo.callback(self._execute, "ROLLBACK")
-            for statement in chain.from_iterable(statements.values()):
-                self._execute(statement)
+            for table, some in statements.items():
+                for statement in some:
+                    count = self._connection.write(statement)
+                    has_deleted |= count > 0 and table.engine == "InnoDB" and statement.startswith("DELETE")
             commit_number = int(self._purge_status()["next"])
             self._execute("COMMIT")
         self._definitions.skip_own_changes()
-        return commit_number
+        return commit_number if has_deleted else None
 
     def _purge_status(self) -> re.Match[str]:
         status = _PURGE.search(self._execute("SHOW ENGINE INNODB STATUS")[0][2])
