@@ -67,7 +67,8 @@ class StoreSet:
                 name = each.prefix + table
                 old = {entry for entry in seed if entry.resource == name}
                 changed = [old.difference(data) for data in runs]
-                if all(rows - set.intersection(*changed) for rows in changed):
+                common = old.intersection(*changed)
+                if all(rows - common for rows in changed):
                     self._order_dependent.add(name)
 
     async def _all(self) -> list[PlacedStore]:

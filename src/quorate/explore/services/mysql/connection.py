@@ -30,7 +30,7 @@ class Connection:
     def write(self, statement: str) -> int:
         """Return the number of rows that a statement has changed."""
         with self._connected().cursor() as cursor:
-            return cursor.execute(statement)
+            return int(cursor.execute(statement))
 
     def stream(self, query: str) -> Iterator[tuple[Any, ...]]:
         """Yield the rows of a result that may not fit into memory."""
