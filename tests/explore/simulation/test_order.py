@@ -1,6 +1,6 @@
 """A budget may end a search at any time, so the most promising races must come first."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from pathlib import Path
 
@@ -85,7 +85,7 @@ def test_a_probe_for_timers_ends_with_the_budget(tmp_path: Path) -> None:
 def test_an_earlier_finding_is_tried_first_and_is_fixed_only_after_a_complete_search(
     tmp_path: Path, is_recorded: bool
 ) -> None:
-    def application(sell: Callable[[Process], Awaitable[None]]) -> Simulation:
+    def application(sell: Callable[[Process], Coroutine[None, None, None]]) -> Simulation:
         return Simulation({"web": Program({"book": book, "change": book, "sell": sell})}, "", is_recorded)
 
     buggy = application(programs.read_then_write("stock"))

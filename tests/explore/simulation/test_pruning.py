@@ -1,6 +1,7 @@
 """The search reaches every wrong result that an exhaustive search reaches, although it runs fewer experiments."""
 
 import time
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
@@ -118,7 +119,8 @@ def test_the_search_reaches_a_known_bug(tmp_path: Path, name: str, is_recorded: 
 def test_an_error_replaces_no_kill_if_the_app_works_outside_requests(tmp_path: Path, has_work_at_start: bool) -> None:
     async def send_later(process: Process) -> None:
         await process.sleep(0.1)
-        await process.set(receipt="sent")
+        with suppress(ConnectionError):
+            await process.set(receipt="sent")
 
     async def pay(process: Process) -> None:
         await process.set(order="paid")
