@@ -85,8 +85,11 @@ def _damage(outcome: ExperimentOutcome) -> set[str]:
     return damage | {"a failed check"} if outcome.failure else damage or {"responses"}
 
 
-def _accepted_damage(outcomes: Iterable[ExperimentOutcome]) -> set[str]:
-    return {item.replace("|", "/") for outcome in outcomes for item in _damage(outcome)}
+def _accepted_damage(outcomes: Sequence[ExperimentOutcome]) -> set[str]:
+    """Return the items of an ``accept`` line. Wrong data hides the responses of a race, so a server error is added."""
+    damage = {item.replace("|", "/") for outcome in outcomes for item in _damage(outcome)}
+    has_error = any(outcome.race and action.status >= 500 for outcome in outcomes for action in outcome.actions)
+    return damage | {"server error"} if has_error else damage
 
 
 def _items(change: Change) -> set[str]:
