@@ -174,6 +174,13 @@ def test_a_time_of_the_seed_may_stay_only_if_it_has_stayed_in_a_fault_free_run()
     assert excuses(trained(seed, [held(0, until=900), held(0, until=900), held(5, until=905)]), stale) is None
 
 
+def test_only_the_cache_of_a_safe_request_may_be_filled_twice() -> None:
+    checker, twice = cached(run("pay", PAID, PRICE)), run("pay", PAID, PRICE, PRICE)
+    assert excuses(checker, twice) == [Tolerance.CACHE]
+    checker.noise.guessed_caches.add("price")
+    assert excuses(checker, twice) is None
+
+
 def test_only_the_named_column_is_bookkeeping() -> None:
     checker = trained([], [run("pay", row("users", id=1, visits=1, credit=1))], bookkeeping=["users.visits"])
     assert excuses(checker, run("pay", row("users", id=1, visits=2, credit=1))) == [Tolerance.BOOKKEEPING]

@@ -372,7 +372,9 @@ class Checker:
         entry = change.entry
         if not self._is_cached(entry):
             return None
-        is_added = change.kind is ChangeKind.EXTRA
+        is_guessed = key_family(entry.resource) in self.noise.guessed_caches
+        # Two readers may both fill a cache. But what a POST stores twice may be its result.
+        is_added = change.kind is ChangeKind.EXTRA or (change.kind is ChangeKind.DOUBLED and not is_guessed)
         if is_added and any(entry in self.noise.apply(run.data) for run in self._with_same_data(serial)):
             return Tolerance.CACHE
         is_judged = bool(observation.later_reads) and entry.resource in self._judged_keys
@@ -380,8 +382,7 @@ class Checker:
             # If a writing request changes nothing else, the key may be the only copy of its write.
             is_write = not is_judged and not all(action.is_safe for action in serial.actions)
             is_only_copy = is_write and self._differ_in_caches(self.seed, serial.data)
-            is_guessed = is_only_copy or key_family(entry.resource) in self.noise.guessed_caches
-            return Tolerance.POSSIBLE_CACHE if is_guessed else Tolerance.CACHE
+            return Tolerance.POSSIBLE_CACHE if is_guessed or is_only_copy else Tolerance.CACHE
         resources = {other.resource for run in self._alike(serial) for other in self.noise.apply(run.data)}
         return Tolerance.UNREAD_CACHE if entry.resource not in resources or change.columns == [EXPIRES] else None
 
