@@ -238,6 +238,8 @@ def test_no_other_module_needs_an_extra(installed: Installation) -> None:
     drivers = [f"transactions.connections.{name}" for name in ("aiomysql", "mysql", "postgres")]
     drivers += [f"sql.{name}" for name in ("aiomysql_tls", "asyncmy", "asyncpg", "mysqlclient")]
     drivers += [f"sql.{name}" for name in ("aiomysql", "django", "psycopg", "psycopg2", "pymysql", "sqlalchemy")]
+    drivers += [f"explore.services.postgres.{name}" for name in ("change_log", "notifications", "tables")]
+    drivers += [f"explore.services.mysql.{name}" for name in ("catalog", "change_log", "connection", "tables")]
     failed = installed.run("python", "-W", "error", "-c", IMPORT_ALL).replace("quorate.", "").split()
     demos = [f"demos.{mechanism.demo}" for mechanism in MECHANISMS.values() if mechanism.client]
     pipelines = [f"clients.sentinel.{name}" for name in ("aio", "batch", "sync")]
