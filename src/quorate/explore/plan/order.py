@@ -45,7 +45,9 @@ def subjects(experiment: Experiment) -> set[Subject]:
     if experiment.kind is LOST_RESPONSE:
         return {Subject("effect", str(step.point))}
     if not experiment.kind.is_race:
-        return {Subject("crash", step.point.app)} if experiment.kind is KILL_AFTER and not step.in_request else set()
+        # A client's own thread sends an offset commit, so a finding there would have no source line.
+        is_in_job = not step.in_request and not step.point.commits_offsets
+        return {Subject("crash", step.point.app)} if experiment.kind is KILL_AFTER and is_in_job else set()
     if isinstance(task, Later):
         return {Subject("timers", step.point.app)}
     if not step.in_request:
