@@ -76,8 +76,9 @@ class _Client:
             server.poll()  # This marks the server as ended, because the server is not a child of this process.
         self._socket, self._servers, self.supervisors = None, [], set()
 
-    def submit(self, state: object, descriptors: list[int], errors: int) -> None:
-        """Send the descriptors to a server that was started in this ``state``."""
+    def submit(self, attributes: object, variables: dict[str, str], descriptors: list[int], errors: int) -> None:
+        """Send the descriptors to a server that was started with these attributes and variables."""
+        state = sys.executable, attributes, variables
         with self._lock:
             if self._socket is not None and state == self._state:
                 with suppress(ConnectionError):  # The fork server was killed.
@@ -93,6 +94,7 @@ class _Client:
                 # killed with SIGKILL.
                 server = subprocess.Popen(
                     command,
+                    env=os.environ | variables,
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.DEVNULL,
                     stderr=errors,
@@ -134,7 +136,7 @@ def start(request: fork_server.Request, description: int, errors: int) -> Forked
     try:
         with theirs, syscalls.working_directory() as directory:
             descriptors = [theirs.fileno(), errors, directory, description]
-            _client.submit((sys.executable, attributes, variables), descriptors, errors)
+            _client.submit(attributes, variables, descriptors, errors)
         supervisor._send(request)
         _client.supervisors.add(supervisor)
     except BaseException:

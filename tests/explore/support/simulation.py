@@ -95,7 +95,7 @@ class SimulatedClocks:
     def time_of(self, app: str) -> float:
         return EPOCH + now() + self.lead + self.shifts[app]
 
-    def skip(self, limit: float) -> float:
+    def skip(self, limit: float, *, fires_servers_timers: bool = False) -> float:
         seconds = max(0.0, min([limit, *(end - now() - self._monotonic[app] for app, end in self._sleeps.values())]))
         self.lead += seconds
         self._fire_timers(self._monotonic, seconds)

@@ -255,15 +255,11 @@ class Deployment:
 
     @property
     def can_skip_silence(self) -> bool:
-        """Whether the apps' own timers are the only ones that matter.
-
-        A server ends a long poll or a session on its own timer, and the clock of an outside server cannot be moved.
-        """
+        """Whether moving the clocks fires every timer that matters. An outside server's clock cannot be moved."""
         clocks = self.application.clocks
         if clocks is None or clocks.has_hidden_timer or not self.moves_running_clocks:
             return False
-        has_long_polls = any(copy.tap.long_polls for copy in self.running)
-        return self.application.is_self_contained and not has_long_polls and not self.has_sessions
+        return self.application.is_self_contained
 
     @property
     def _was_idle(self) -> bool:
@@ -288,7 +284,9 @@ class Deployment:
         may_skip = is_silent and self.can_skip_silence and not self.application.waits_for_outsider
         # An app may just have started a child process that waits on the real clock.
         if clocks and may_skip and all(map(self.application.has_live_clock, self.running)):
-            self.clock.add_skipped(clocks.skip(min(self.silence, waits.SKIP_MAX)))
+            waits_for_server = self.has_sessions or any(copy.tap.long_polls for copy in self.running)
+            limit = min(self.silence, waits.SERVER_SKIP_MAX if waits_for_server else waits.SKIP_MAX)
+            self.clock.add_skipped(clocks.skip(limit, fires_servers_timers=waits_for_server))
             await self._let_timers_run()
             return
         # The response to a recorded request sets ``changed``, so a long interval is enough unless a request is paused.

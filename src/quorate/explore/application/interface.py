@@ -103,8 +103,11 @@ class Clocks(Protocol):
     def unix_time(self) -> float:
         """Return the time of the servers, which the shifted apps share."""
 
-    def skip(self, limit: float) -> float:
-        """Advance all clocks for good, to the next timer of any app or by ``limit`` seconds. Return the seconds."""
+    def skip(self, limit: float, *, fires_servers_timers: bool = False) -> float:
+        """Advance all clocks for good, to the next timer of any app or by ``limit`` seconds. Return the seconds.
+
+        With ``fires_servers_timers``, the servers also end the long polls and the sessions that are then due.
+        """
 
     def shift(self, apps: Collection[str], seconds: float, *, fires_timers: bool = False) -> None:
         """Advance the wall clocks of some apps and of the servers, until ``Servers.restore`` sets them back.

@@ -3,6 +3,7 @@
    QUORATE_CLOCK names a file with a `struct shared`. The library adds its offsets to the clocks, and translates the
    deadlines of timed waits back. A process also follows the monotonic offset if QUORATE_CLOCK_TIMERS is set. It then
    gets a helper thread, which ends the waits that a move has made due, and tells the search when the next one is due.
+   If the value is "server", the process tells the search nothing, and its waits on conditions stay in real time.
 
    libfaketime cannot do this: it rereads its offset file, but does not wake a thread that is already asleep. */
 #define _GNU_SOURCE
@@ -20,6 +21,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/select.h>
@@ -55,7 +57,7 @@ static struct shared {
     _Atomic int32_t has_hidden_timer; /* Whether a process has a timer that a move cannot fire. */
 } unmoved, *shared = &unmoved;
 
-static bool has_timers;
+static bool has_timers, is_server;
 static __typeof__(clock_gettime) *real_clock_gettime;
 
 /* ---- Clocks */
@@ -169,7 +171,12 @@ static bool change_state(struct waiter *waiter, int from, int to) {
     return atomic_compare_exchange_strong(&waiter->state, &from, to);
 }
 
+static void note_hidden_timer(void) {
+    if (!is_server) shared->has_hidden_timer = true;
+}
+
 static void limit_horizon(int64_t time) {
+    if (is_server) return;
     int64_t horizon = shared->horizon;
     while (time < horizon && !atomic_compare_exchange_weak(&shared->horizon, &horizon, time)) continue;
 }
@@ -190,7 +197,7 @@ static int64_t inspect(struct waiter *waiter) {
     if (left > 0) return left;
     if (waiter->condition) pthread_cond_broadcast(waiter->condition);
     else if (handles_wake_signal()) system_call(SYS_tgkill, getpid(), waiter->thread, WAKE_SIGNAL, 0, 0, 0);
-    else shared->has_hidden_timer = true;
+    else note_hidden_timer();
     return 20 * MILLISECOND; /* The thread misses the call if it is not asleep yet. */
 }
 
@@ -216,7 +223,7 @@ static void start_helper(void) {
     sigaction(WAKE_SIGNAL, &(struct sigaction){.sa_handler = note_wake, .sa_flags = SA_ONSTACK}, NULL);
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &old);
-    if (pthread_create(&thread, NULL, help, NULL) != 0) shared->has_hidden_timer = true;
+    if (pthread_create(&thread, NULL, help, NULL) != 0) note_hidden_timer();
     pthread_sigmask(SIG_SETMASK, &old, NULL);
 }
 
@@ -227,14 +234,14 @@ static struct waiter *free_waiter(void) {
         while (used <= index && !atomic_compare_exchange_weak(&waiters_used, &used, index + 1)) continue;
         return &waiters[index];
     }
-    shared->has_hidden_timer = true;
+    note_hidden_timer();
     return NULL;
 }
 
 /* Registers a wait. The result may be null. */
 static struct waiter *begin_wait(int64_t deadline, pthread_cond_t *condition) {
     int64_t offset = shared->monotonic_offset, length = deadline - now(CLOCK_MONOTONIC);
-    if (!has_timers || length <= 0) return NULL;
+    if (!has_timers || length <= 0 || (is_server && condition)) return NULL;
     /* A skip may extend a wait by an eighth, so that one skip can serve several timers. */
     int64_t latest_end = deadline + length / 8;
     limit_horizon(latest_end);
@@ -268,22 +275,29 @@ static void end_wait(void *registered) {
     errno = error;
 }
 
-static void forget_parent(void) {
-    for (int index = 0; index < waiters_used; index++) waiters[index].state = FREE;
-    has_helper = false;
-}
-
-__attribute__((constructor)) static void attach(void) {
-    real_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
-    const char *path = getenv("QUORATE_CLOCK");
-    bool wants_timers = getenv("QUORATE_CLOCK_TIMERS") != NULL;
-    int file = path ? open(path, (wants_timers ? O_RDWR : O_RDONLY) | O_CLOEXEC) : -1;
+static void attach(const char *variable) {
+    const char *path = getenv(variable), *timers = getenv("QUORATE_CLOCK_TIMERS");
+    bool writes = timers && strcmp(timers, "server") != 0;
+    int file = path ? open(path, (writes ? O_RDWR : O_RDONLY) | O_CLOEXEC) : -1;
     if (file < 0) return;
-    void *memory = mmap(NULL, sizeof *shared, PROT_READ | (wants_timers ? PROT_WRITE : 0), MAP_SHARED, file, 0);
+    void *memory = mmap(NULL, sizeof *shared, PROT_READ | (writes ? PROT_WRITE : 0), MAP_SHARED, file, 0);
     close(file);
     if (memory == MAP_FAILED) return;
     shared = memory;
-    has_timers = wants_timers;
+    has_timers = timers != NULL;
+    is_server = !writes;
+}
+
+static void forget_parent(void) {
+    for (int index = 0; index < waiters_used; index++) waiters[index].state = FREE;
+    has_helper = false;
+    /* Quorate's servers are forked from a process that has got its variables only after its start. */
+    if (shared == &unmoved) attach("QUORATE_FORKED_CLOCK");
+}
+
+__attribute__((constructor)) static void start(void) {
+    real_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
+    attach("QUORATE_CLOCK");
     pthread_atfork(NULL, NULL, forget_parent);
 }
 
@@ -452,7 +466,7 @@ int epoll_pwait2(int descriptor, struct epoll_event *events, int count, const st
 
 /* The kernel fires the following timers in real time, so silence must not be skipped once a program has set one. */
 static void note_kernel_timer(bool is_armed) {
-    if (has_timers && is_armed) shared->has_hidden_timer = true;
+    if (has_timers && is_armed) note_hidden_timer();
 }
 
 unsigned alarm(unsigned seconds) {

@@ -56,7 +56,7 @@ class _Clock:
 
     def __init__(self, library: ClockLibrary) -> None:
         self._library = library
-        descriptor, self._path = tempfile.mkstemp(dir=library.path.parent)
+        descriptor, self.path = tempfile.mkstemp(dir=library.path.parent)
         with open(descriptor, "r+b") as file:
             os.fchmod(descriptor, 0o644)
             file.truncate(ctypes.sizeof(_Shared))
@@ -65,7 +65,7 @@ class _Clock:
 
     def variables(self, environment: Mapping[str, str]) -> dict[str, str]:
         preloaded = f"{self._library.path} {environment.get('LD_PRELOAD', '')}".strip()
-        return {"LD_PRELOAD": preloaded, "QUORATE_CLOCK": self._path}
+        return {"LD_PRELOAD": preloaded, "QUORATE_CLOCK": self.path}
 
     @property
     def has_hidden_timer(self) -> bool:
@@ -77,26 +77,31 @@ class _Clock:
     def move(self, *, wall: float, monotonic: float = 0.0) -> None:
         self._shared.wall_offset += round(wall * SECOND)
         self._shared.monotonic_offset += round(monotonic * SECOND)
-        self._shared.horizon = _NEVER
-        self._library.announce_move(ctypes.byref(self._shared))
+        if monotonic or self._shared.horizon != _NEVER:  # Otherwise no wait is concerned.
+            self._shared.horizon = _NEVER
+            self._library.announce_move(ctypes.byref(self._shared))
 
 
 class LocalClocks:
     """An ``interface.Clocks`` for the processes of one application.
 
-    Servers and commands follow only the wall clock, so their timers run in real time.
+    A server's timers fire when silence is skipped, but do not limit a skip. They ignore a shift, which would otherwise
+    end the sessions of the apps that keep their time. Only the databases' wall clock follows a shift. Quorate's own
+    servers keep theirs, so that Kafka's retention deletes no record that is still to be compared.
     """
 
     def __init__(self, library: ClockLibrary, apps: Iterable[str]) -> None:
         self._library = library
         self._apps = {app: _Clock(library) for app in apps}
-        self._servers, self._others = _Clock(library), _Clock(library)
-        self._all = [*self._apps.values(), self._servers, self._others]
+        self._databases, self._own_servers, self._others = _Clock(library), _Clock(library), _Clock(library)
+        self._clients = [*self._apps.values(), self._others]
+        self._servers = [self._databases, self._own_servers]
         self._lead = 0.0
         self._shifts: dict[_Clock, float] = {}
 
     def for_servers(self) -> dict[str, str]:
-        return self._servers.variables(os.environ)
+        own = {"QUORATE_FORKED_CLOCK": self._own_servers.path, "QUORATE_CLOCK_TIMERS": "server"}
+        return self._databases.variables(os.environ) | own
 
     def for_commands(self, environment: Mapping[str, str]) -> dict[str, str]:
         """Return an environment that also has the clock of the scenario's commands."""
@@ -114,28 +119,30 @@ class LocalClocks:
 
     @property
     def has_hidden_timer(self) -> bool:
-        return any(clock.has_hidden_timer for clock in self._all)
+        return any(clock.has_hidden_timer for clock in self._clients)
 
     def unix_time(self) -> float:
-        return time.time() + self._lead + self._shifts.get(self._servers, 0.0)
+        return time.time() + self._lead + self._shifts.get(self._databases, 0.0)
 
     def catch_up(self, unix_time: float) -> None:
         seconds = unix_time - self.unix_time()
         if seconds > 0:
             self._lead += seconds
-            for clock in self._all:
+            for clock in *self._clients, *self._servers:
                 clock.move(wall=seconds)
 
-    def skip(self, limit: float) -> float:
-        seconds = max(0.0, min(limit, *(clock.until_next_timer() for clock in self._all)))
+    def skip(self, limit: float, *, fires_servers_timers: bool = False) -> float:
+        seconds = max(0.0, min(limit, *(clock.until_next_timer() for clock in self._clients)))
         self._lead += seconds
-        for clock in self._all:
+        for clock in self._servers:
+            clock.move(wall=seconds, monotonic=seconds if fires_servers_timers else 0.0)
+        for clock in self._clients:
             clock.move(wall=seconds, monotonic=seconds)
         return seconds
 
     def shift(self, apps: Collection[str], seconds: float, *, fires_timers: bool = False) -> None:
-        for clock in [self._servers, *(self._apps[app] for app in apps)]:
-            clock.move(wall=seconds, monotonic=seconds if fires_timers else 0.0)
+        for clock in [self._databases, *(self._apps[app] for app in apps)]:
+            clock.move(wall=seconds, monotonic=seconds if fires_timers and clock is not self._databases else 0.0)
             self._shifts[clock] = self._shifts.get(clock, 0.0) + seconds
 
     def unshift(self) -> None:

@@ -67,6 +67,11 @@ SKIP_MAX: Final = 0.25
 
 A step may coincide with bytes that are on their way through a proxy. To the app, it then looks like a delay this long.
 """
+SERVER_SKIP_MAX: Final = 0.1
+"""The longest step while an app has a long poll or a session, which its server may end this much too late.
+
+Redis is no more punctual in real time, because it looks for expired waits ten times a second.
+"""
 TIMER_STEP: Final = 2.5
 """The seconds by which running clocks advance at a time to make slow timers fire.
 
