@@ -403,6 +403,15 @@ def _was_used(path: str) -> bool:
     return any(os.path.lexists(os.path.join(path, name)) for name in (MARKER, MARKER + ".new", CONTROL, LOCK))
 
 
+def copy_with_owners(paths: Iterable[str], folder: str) -> None:
+    """Copy files and folders, which may belong to the user of a database server. Raises UsageError."""
+    import subprocess  # Only the search needs it, and every command loads this module.
+
+    copy = subprocess.run(["cp", "-a", "--", *paths, folder], capture_output=True, text=True)
+    if copy.returncode:
+        raise UsageError(f"{folder} cannot be filled: {copy.stderr.strip()}")
+
+
 def container_folder(path: str, service: str, container: str) -> str:
     """Return a container's directory in the data directory ``path``."""
     return os.path.join(path, service, f"@{quote(container, safe='')}")

@@ -61,6 +61,8 @@ class ClusterDescription(NamedTuple):
     """
     owner: int = 0
     """The PID of the process on whose behalf ``parent`` started the cluster, or 0 if that is ``parent`` itself."""
+    initial_data: str = ""
+    """A folder with files of members, which are copied into a temporary data folder before the members are set up."""
 
     @property
     def services(self) -> list[str]:

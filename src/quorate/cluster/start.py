@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from quorate import __version__
 from quorate.cluster import console_launcher, discovery
 from quorate.cluster.console_launcher import ConsoleLauncher
-from quorate.cluster.data_dir import CONTROL
+from quorate.cluster.data_dir import CONTROL, copy_with_owners
 from quorate.cluster.description import ClusterDescription, Site
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import HOST
@@ -41,6 +41,9 @@ def run(description: ClusterDescription, ready: Ready, *, repeat_table: bool = F
                 stack.enter_context(syscalls.without_syncs())
         restrict_umask()
         site = Site(description)
+        if description.initial_data:
+            site.data.mark(())
+            copy_with_owners([os.path.join(description.initial_data, ".")], description.data_dir)
         members = _produce(site)
         site.data.install(members)
         console = _console(description, secured=any(member.credentials for member in members))

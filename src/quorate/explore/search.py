@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
@@ -54,7 +55,7 @@ class Options:
     command: str
     """The command line, for the reports."""
     budget: float = math.inf
-    """The time limit in seconds, counted from the start of the search. No recording or experiment begins after it."""
+    """The time limit in seconds, without ``build`` and ``schema``. No recording or experiment begins after it."""
     selection: Selection = field(default_factory=Selection)
     known: frozenset[str] = frozenset()
     """The lines of the baseline file."""
@@ -78,7 +79,7 @@ class Search:
         self._scenario = scenario
         self._options = options
         self._emit = emit
-        self._started_at = 0.0
+        self._started_at = self._schema_time = 0.0
         self._runners = Runners(scenario, options.open_application, options.settings)
         self._recording = RecordingPhase(scenario, self._runners, self.secrets, emit)
 
@@ -112,8 +113,9 @@ class Search:
         if self._options.records_user:
             traffic = await self._recording.record_user()
             self._started_at = now()
+        count = await self._open()
         async with self._ending_after(self._options.budget) as limit:
-            runners = await self._start()
+            runners = await self._runners.start_first(count)
             replays = await self._record(traffic, runners)
             surveyed = await self._learn(runners, replays)
             scheduler = Scheduler(self.result, self._limits(), self._emit)
@@ -127,12 +129,20 @@ class Search:
             self._sum_up(scheduler, runners[0], surveyed, cases)
         self._require_experiments(scheduler)
 
-    async def _start(self) -> list[Runner]:
+    async def _open(self) -> int:
+        """Start the servers, and create the schema outside the budget. Return the number of runners to start."""
         options, apps = self._options, self._scenario.apps
         # The runs of an application without workers seldom wait, so further runners would not find a free processor.
         count = options.first_runners if all(app.is_web_app for app in apps) else options.runners
         self._emit(StageStarted(f"starting {', '.join(app.name for app in apps)} (--jobs {count})"))
-        return await self._runners.start_first(options.first_runners, count)
+        self._schema_time = await self._runners.open_first(options.first_runners)
+        if made_at := self._runners.schema_made_at:
+            text = tr(
+                "The command schema, whose result of {time} was reused. --rebuild-schema runs it again.",
+                time=time.strftime("%H:%M", time.localtime(made_at)),
+            )
+            self.result.limits.append(text)
+        return count
 
     async def _record(self, traffic: RecordedTraffic | None, runners: list[Runner]) -> Replays | None:
         """Return the requests to replay. ``traffic`` is an earlier recording, which is used if it still fits."""
@@ -213,20 +223,21 @@ class Search:
 
     def _time_after(self, share: float) -> float:
         """Return the time at which this share of the remaining budget has passed."""
-        return now() + share * (self._started_at + self._options.budget - now())
+        return now() + share * (self._started_at + self._schema_time + self._options.budget - now())
 
     def _limits(self) -> Limits:
         options = self._options
         if options.selection.shard_count > 1:
             self.result.limits.append(tr("The other {count} shards.", count=options.selection.shard_count - 1))
-        deadline = self._started_at + options.budget
+        deadline = self._started_at + self._schema_time + options.budget
         known = Known(self._scenario.accept, options.known)
         return Limits(deadline, options.selection, options.command, known, options.first_runners, options.earlier)
 
     @asynccontextmanager
     async def _ending_after(self, seconds: float) -> AsyncIterator[asyncio.Timeout]:
         """Cancel the block, without an error, when the search has lasted for this long."""
-        limit = asyncio.timeout(self._started_at + seconds - now() if math.isfinite(seconds) else None)
+        end = self._started_at + self._schema_time + seconds
+        limit = asyncio.timeout(end - now() if math.isfinite(seconds) else None)
         try:
             async with limit:
                 yield limit

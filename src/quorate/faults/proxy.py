@@ -51,6 +51,8 @@ class Proxy:
         self._routes: dict[Address, Address] = {}
         self._listeners: list[Listener] = []
         self._forwarders: WeakSet[Forwarder] = WeakSet()
+        self.reached: set[Address] = set()
+        """The servers of the listeners that have had a connection."""
 
     def listen(self, service: str, servers: Sequence[Address], port: int = 0, host: str = _HOST) -> Address:
         """Listen on ``port``, and relay each connection to the first of ``servers`` that accepts it."""
@@ -72,6 +74,7 @@ class Proxy:
             self._adapters[service] = protocols.load(service).adapters()
 
         def accept() -> Handler:
+            self.reached.update(servers)
             forwarder = Forwarder(connectors, make())
             self._forwarders.add(forwarder)
             if service not in self._adapters:

@@ -85,3 +85,23 @@ def test_skipped_silence_waits_for_a_child_with_the_real_clock(tmp_path: Path) -
     (tmp_path / "worker.py").write_text(TOOL_WORKER)
     scenario = write(tmp_path, "python worker.py", "@ call LPUSH jobs a", "races = false")
     assert "missing Redis key done" in explore(scenario, 1, replay(KILL_BEFORE, "redis SET done"))
+
+
+BLOCKING_WORKER = """
+import os, time, redis
+keys, due = redis.from_url(os.environ["REDIS_URL"], socket_timeout=1.5), None
+while True:
+    if keys.brpop("jobs", 1):
+        due = time.monotonic() + 2
+    elif due and time.monotonic() > due:
+        due = None
+        keys.set("done", 1)
+"""
+
+
+@pytest.mark.compat
+def test_skipped_silence_ends_a_long_poll_in_time(tmp_path: Path) -> None:
+    """The worker would exit if its own timeout came first, and it works only after polls that have found nothing."""
+    (tmp_path / "worker.py").write_text(BLOCKING_WORKER)
+    scenario = write(tmp_path, "python worker.py", "@ call LPUSH jobs a", "races = false\nlater = false")
+    assert "missing Redis key done" in explore(scenario, 1, replay(KILL_BEFORE, "redis SET done"))

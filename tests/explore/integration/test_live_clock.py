@@ -3,6 +3,7 @@
 import os
 import select
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -46,12 +47,12 @@ def running(clocks: LocalClocks, code: str) -> Iterator["subprocess.Popen[str]"]
             app.kill()
 
 
-def skip_until_output(clocks: LocalClocks, app: "subprocess.Popen[str]") -> str:
+def skip_until_output(clocks: LocalClocks, app: "subprocess.Popen[str]", *, fires_servers_timers: bool = False) -> str:
     assert app.stdout is not None
     deadline = time.monotonic() + TIMEOUT_S
     while not select.select([app.stdout], [], [], 0.01)[0]:
         assert time.monotonic() < deadline, "the sleep did not end"
-        clocks.skip(DAY / 4)
+        clocks.skip(DAY / 4, fires_servers_timers=fires_servers_timers)
     return app.stdout.readline()
 
 
@@ -68,6 +69,28 @@ def test_a_timer_of_the_kernel_is_reported(library: ClockLibrary, code: str) -> 
     with running(clocks, code) as app:
         assert app.wait(TIMEOUT_S) == 0
     assert clocks.has_hidden_timer
+
+
+@pytest.mark.parametrize("is_forked", [False, True])
+def test_the_timer_of_a_server_fires_only_on_request(library: ClockLibrary, is_forked: bool) -> None:
+    clocks = LocalClocks(library, ["app"])
+    environment, code = os.environ | clocks.for_servers(), f"import signal, time; signal.alarm({2 * DAY}); print()"
+    if is_forked:  # The fork server starts without the variables of a cluster.
+        del environment["QUORATE_CLOCK"]
+        code = f"import os; os.fork() and (os.wait(), os._exit(0)); {code}"
+    command = [sys.executable, "-uc", f"{code}; time.sleep({DAY}); print(time.time())"]
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True, process_group=0) as server:
+        try:
+            assert server.stdout is not None
+            server.stdout.readline()
+            clocks.shift(["app"], 10 * DAY, fires_timers=True)
+            assert clocks.skip(2 * DAY) == 2 * DAY
+            assert not select.select([server.stdout], [], [], 0.2)[0]
+            days_ahead = (float(skip_until_output(clocks, server, fires_servers_timers=True)) - time.time()) / DAY
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
+    assert (days_ahead < 10) is is_forked  # Only the databases follow a shift.
+    assert not clocks.has_hidden_timer
 
 
 @pytest.mark.compat

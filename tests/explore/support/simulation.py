@@ -10,7 +10,7 @@ import json
 import math
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -434,6 +434,8 @@ class SimulatedApplication:
 
     signals_response = relays_login = waits_for_outsider = has_scratch_changed = has_private_networks = False
     is_self_contained = True
+    has_newer_schema = False
+    schema_made_at: float | None = None
 
     def __init__(self, described: Scenario, simulation: "Simulation", *, real_restarts: bool) -> None:
         self.can_move_clocks = bool(described.later)
@@ -475,6 +477,9 @@ class SimulatedApplication:
 
     def execute(self, command: str, *, on_machine: bool = False) -> _Client:
         raise AssertionError(f"a simulated scenario has no commands, but has {command}")
+
+    def keeping_schema(self) -> nullcontext[None]:
+        return nullcontext()
 
     def save_scratch(self) -> None:
         """There are no files."""

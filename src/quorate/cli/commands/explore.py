@@ -72,6 +72,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="restart processes for every crash and later clock, and wait in real time (slower)",
     )
+    add("--rebuild-schema", action="store_true", help="run schema again, even if an earlier search has kept its result")
     add("--host-network", action="store_true", help="run without isolation, so that your own servers can be reached")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
     add("--shard", metavar="N/COUNT", default="1/1", help="run one share of the search, such as 2/8")
@@ -107,7 +108,13 @@ def run(arguments: argparse.Namespace) -> int:
     path = Path(arguments.scenario)
     LANGUAGE.set(arguments.lang or locale_language())
     downloads.extend_path()
-    launcher = Launcher(real_restarts=arguments.real_restarts, host_network=arguments.host_network)
+    reports = arguments.junit_xml, arguments.html, arguments.sarif, arguments.json, arguments.baseline
+    launcher = Launcher(
+        real_restarts=arguments.real_restarts,
+        host_network=arguments.host_network,
+        rebuilds_schema=arguments.rebuild_schema,
+        reports=[path for path in reports if path],
+    )
     if arguments.init and (arguments.upstream or arguments.reset or arguments.compose):
         raise UsageError("--init tries the scenario's own servers, so it takes no --upstream, --reset or --compose")
     if arguments.init:

@@ -175,6 +175,8 @@ class Application(Protocol):
     first_copies: dict[str, Copy]
     second_copies: dict[str, Copy]
     has_private_networks: bool
+    schema_made_at: float | None
+    """If the servers have started with a kept result of ``schema``, the Unix time of that result."""
 
     @property
     def servers(self) -> Servers: ...
@@ -216,6 +218,13 @@ class Application(Protocol):
 
         With ``on_machine``, it gets no private network, and can reach the user's own servers.
         """
+
+    def keeping_schema(self) -> AbstractAsyncContextManager[None]:
+        """Keep the result of the block, which runs ``schema``, if it is slow and a copy would be complete."""
+
+    @property
+    def has_newer_schema(self) -> bool:
+        """Whether an application that is opened now would start with a result of ``schema``, unlike this one."""
 
     def save_scratch(self) -> None:
         """Save the files in the apps' ``$SCRATCH``, where a scheduler may keep the time of its latest run."""

@@ -2,10 +2,14 @@
 
 import asyncio
 import logging
+import os
+import pickle
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
+from typing import Final
 
 from quorate.cluster.data_dir import reserved_ports, unavailable_reason
 from quorate.cluster.description import ClusterDescription
@@ -23,16 +27,23 @@ from quorate.explore.network.networks import HOST, Network
 from quorate.explore.network.unix_sockets import is_socket
 from quorate.explore.scenario import Scenario
 from quorate.explore.services import SERVICES
+from quorate.explore.services.schema_cache import SchemaCache
 from quorate.explore.stacks.project import SourceFiles
 from quorate.runtime.process import faketime, syscalls
 
 log = logging.getLogger(__name__)
 
+_PACKAGES: Final = "lib/python*/site-packages"
+
 
 class Launcher:
     """Opens the applications of one search. Use it in a ``with`` block, which holds the files that they share."""
 
-    def __init__(self, *, real_restarts: bool, host_network: bool) -> None:
+    def __init__(
+        self, *, real_restarts: bool, host_network: bool, rebuilds_schema: bool = False, reports: Collection[str] = ()
+    ) -> None:
+        """``reports`` are the files that the search itself writes."""
+        self._rebuilds_schema, self._reports = rebuilds_schema, reports
         self._real_restarts = real_restarts
         self.host_network = host_network
         self._ports = (port for port in reserved_ports() if not unavailable_reason(port, HOST))
@@ -75,7 +86,37 @@ class Launcher:
         clock = faketime.FakeClock(library, self._folder) if library else None
         sockets, sources = self._folder / "stacks", SourceFiles(root)
         sockets.mkdir(mode=0o700, exist_ok=True)
-        self._shared = SharedResources(isolation, self._ports, jars, clock, folder, sqlite, sockets, sources)
+        schemas = None
+        # Only in a private network is it known which servers the command has changed.
+        if scenario.schema and isolation and not scenario.fake:
+            servers = pickle.dumps(cluster.producers)
+            settings = (
+                scenario.folder,
+                scenario.schema,
+                scenario.env,
+                scenario.outside,
+                scenario.outside_sockets,
+                servers,
+            )
+            files = partial(self._inputs_of_schema, scenario, folder)
+            schemas = SchemaCache(settings, files, rebuilds=self._rebuilds_schema)
+            self._cleanup.callback(schemas.close)
+        self._shared = SharedResources(isolation, self._ports, jars, clock, folder, sqlite, sockets, sources, schemas)
+
+    def _inputs_of_schema(self, scenario: Scenario, build_folder: Path) -> Iterator[Path]:
+        """Yield the project's files, and the folders that change when a package is installed."""
+        root, own = (
+            project_root(scenario.folder),
+            {Path(path).resolve() for path in (str(scenario.path), *self._reports)},
+        )
+        paths = (root / path for path in project_files(root, ("*.pyc", "*.quorate-recordings/*"), lambda _: True))
+        for path in paths:
+            yield from {path} - own
+            if path.name in ("package.json", "pyvenv.cfg"):
+                yield from (path.with_name("node_modules"), *path.parent.glob(_PACKAGES))
+        for folder in os.get_exec_path():
+            yield from Path(folder).parent.glob(_PACKAGES)
+        yield from build_folder.rglob("*")
 
     async def _run_build(self, scenario: Scenario, cluster: ClusterDescription, folder: Path) -> None:
         network = Network()
@@ -97,10 +138,15 @@ class Launcher:
         async with AsyncExitStack() as cleanup:
             clocks = LocalClocks(self._library, [app.name for app in scenario.apps]) if self._library else None
             fake_port = next(self._ports) if scenario.fake else 0
+            kept = shared.schemas.result if shared.schemas else None
+            cluster = cluster._replace(initial_data=shared.schemas.initial_data) if shared.schemas else cluster
             servers = LocalServers(cluster, fake_port, clocks, shared.isolation.names if shared.isolation else None)
             cleanup.push_async_callback(servers.close)
             await servers.connect(scenario)
             application = LocalApplication(scenario, servers, clocks, shared, cleanup)
+            if kept:
+                await servers.adopt_schema_result(kept)
+                application.schema_made_at = kept.made_at
             await application.wiring.connect()
             yield application
 

@@ -1,12 +1,15 @@
 """An application in real processes on this machine, with a proxy between each process and each server."""
 
 import asyncio
+import logging
+import os
 import time
-from collections.abc import Mapping
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
+from typing import Final
 
-from quorate.errors import UsageError
+from quorate.errors import QuorateError, UsageError
 from quorate.explore.application.apps import Command, with_output
 from quorate.explore.application.bypasses import BypassDetector
 from quorate.explore.application.idle import LONG_TICK, IdleClock, is_idle, now, slowdown
@@ -18,9 +21,14 @@ from quorate.explore.application.servers import LocalServers
 from quorate.explore.application.traffic import Locate, Tap, Traffic
 from quorate.explore.application.web_client import WebRequest, send
 from quorate.explore.application.wiring import SharedResources, Wiring
-from quorate.explore.network.networks import Endpoint, Network
+from quorate.explore.network.networks import HOST, Endpoint, Network
 from quorate.explore.scenario import Scenario
 from quorate.runtime.process.syscalls import read_procfs
+
+log = logging.getLogger(__name__)
+
+_SLOW_SCHEMA: Final = 2.0
+"""The seconds from which it is cheaper to copy the result of ``schema`` than to run it again."""
 
 
 class LocalApplication:
@@ -47,6 +55,7 @@ class LocalApplication:
         self.open_requests: set[int] = set()
         """The ids of the recorded requests that wait for their responses."""
         self.has_private_networks = shared.isolation is not None
+        self.schema_made_at: float | None = None
         self._shared = shared
         self._scenario = scenario
         self._clock = shared.clock
@@ -72,6 +81,30 @@ class LocalApplication:
     def waits_for_outsider(self) -> bool:
         is_outsider_active = bool(self.wiring.recorders) or any(command.status is None for command in self._commands)
         return is_outsider_active and not any(entrance.proxy.awaits_response for entrance in self.wiring.entrances)
+
+    @asynccontextmanager
+    async def keeping_schema(self) -> AsyncIterator[None]:
+        cache, proxy = self._shared.schemas, self.wiring.direct_proxy
+        settings, began = await self.servers.volatile_settings() if cache else None, now()
+        yield
+        environment = self.wiring.direct[1]
+        is_slow = now() - began > _SLOW_SCHEMA and not os.listdir(environment["SCRATCH"])
+        if (
+            cache
+            and proxy
+            and is_slow
+            and self.is_self_contained
+            and settings == await self.servers.volatile_settings()
+        ):
+            own = [environment["SCRATCH"], *(f"{HOST}:{port}" for port in self.servers.ports.values())]
+            try:
+                await self.servers.keep_schema_result(cache, proxy.reached, own)
+            except (OSError, QuorateError) as error:
+                log.warning("quorate: each job runs schema again, because its result cannot be kept: %s", error)
+
+    @property
+    def has_newer_schema(self) -> bool:
+        return self.schema_made_at is None and bool(self._shared.schemas and self._shared.schemas.result)
 
     def save_scratch(self) -> None:
         for scratch in self.wiring.scratches:

@@ -3,8 +3,9 @@
 import asyncio
 import json
 import logging
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, closing, suppress
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -30,6 +31,7 @@ from quorate.explore.services.consul import ConsulStore
 from quorate.explore.services.kafka import KafkaStore
 from quorate.explore.services.large_table import BASELINE
 from quorate.explore.services.messages import MessageStore
+from quorate.explore.services.schema_cache import SchemaCache, SchemaResult
 from quorate.explore.services.store import StoreBusyError, StoreError
 from quorate.explore.services.store_set import PlacedStore, StoreSet
 from quorate.explore.services.traits import Server
@@ -155,6 +157,35 @@ class LocalServers:
                 add((alias, SERVICES[member.service].usual_port), member.service, member.address)
         for port, service in [*ports.items(), *((SERVICES[name].usual_port, name) for name in self.addresses)]:
             add((ANY_HOST, port), service, self.addresses[service][0])
+
+    async def volatile_settings(self) -> list[object]:
+        return [await each.store.volatile_settings() for each in self._stores.servers]
+
+    async def keep_schema_result(self, cache: SchemaCache, reached: Collection[Address], values: Iterable[str]) -> None:
+        """Give ``cache`` the data, if only SQL servers and Redis were reached. See ``SchemaCache.keep``."""
+        copyable = [self.addresses.get(name, ()) for name in (*SQL_SERVICES, "redis")]
+        databases = [each for each in self._own if each.service in SQL_SERVICES]
+        if not databases or not set(reached) <= {split_host_port(address) for some in copyable for address in some}:
+            return
+        keys = {each.name: await each.store.save() for each in self._own if each.service == "redis"}
+        logins = [sorted(gateway.databases) for gateway in self.gateways.values()]
+        values = [*values, *(address for addresses in self.addresses.values() for address in addresses)]
+
+        def keep() -> None:
+            with self._stopped(SQL_SERVICES) as folders:
+                cache.keep(self._supervisor.data_dir, folders, SchemaResult(time.time(), logins, keys), values)
+
+        for each in databases:
+            await each.store.close()
+        await asyncio.to_thread(keep)
+
+    async def adopt_schema_result(self, result: SchemaResult) -> None:
+        """Complete a result with whose data directories the servers have started."""
+        for gateway, databases in zip(self.gateways.values(), result.databases, strict=True):
+            gateway.databases.update(databases)
+        for each in self._own:
+            if each.name in result.stores:
+                await each.store.restore(result.stores[each.name])
 
     @property
     def has_own_database(self) -> bool:
@@ -332,16 +363,26 @@ class LocalServers:
             await asyncio.to_thread(self._restart, {each.service for each in databases})
 
     def _restart(self, names: Collection[str]) -> None:
-        with closing(ServiceSet(self._supervisor.data_dir)) as services:
-            for member in [member for service in services.all() if service.name in names for member in service]:
-                file = Path(member.log).with_name(CLOCK_SHIFT)
+        with self._stopped(names) as folders:
+            for file in (folder / CLOCK_SHIFT for folder in folders):
                 if self.clock_shift:
                     file.write_text(str(self.clock_shift))
                 else:
                     file.unlink()
+
+    @contextmanager
+    def _stopped(self, names: Collection[str]) -> Iterator[list[Path]]:
+        """Stop the members of some services during the block, and yield their folders."""
+        with closing(ServiceSet(self._supervisor.data_dir)) as services:
+            members = [member for service in services.all() if service.name in names for member in service]
+            for member in members:
                 member.stop()
-                member.start()
-            self.pids = [member.pid for service in services.all() for member in service if member.pid]
+            try:
+                yield [Path(member.log).parent for member in members]
+            finally:
+                for member in members:
+                    member.start()
+                self.pids = [member.pid for service in services.all() for member in service if member.pid]
 
     async def expire(self, sessions: ClientSessions) -> None:
         """End the sessions and group memberships of a process, as their timeouts would."""

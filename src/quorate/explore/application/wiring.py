@@ -28,6 +28,7 @@ from quorate.explore.network.isolation import Isolation
 from quorate.explore.network.networks import ANY_HOST, HOST, AllNetworks, Endpoint, Network
 from quorate.explore.scenario import App, Scenario
 from quorate.explore.services import SERVICES
+from quorate.explore.services.schema_cache import SchemaCache
 from quorate.explore.stacks.processes import with_hook
 from quorate.explore.stacks.project import SourceFiles
 from quorate.explore.stacks.sockets import inodes_of
@@ -60,6 +61,7 @@ class SharedResources(NamedTuple):
     stack_sockets: Path
     """The folder in which the apps' Python processes serve their stacks."""
     sources: SourceFiles
+    schemas: SchemaCache | None
 
 
 class Entrance(NamedTuple):
@@ -99,6 +101,7 @@ class Wiring:
         """The recorder of each web app. This is empty unless traffic is being recorded."""
         self.direct: tuple[Network, Mapping[str, str]]
         """The network and the environment of the commands that are not part of any run."""
+        self.direct_proxy: Proxy | None = None
         self.fake: AppProcess
         self._seen_sockets: dict[AppProcess, set[int]] = {}
         self._known_sockets: dict[AppProcess, set[int]] = {}
@@ -138,7 +141,8 @@ class Wiring:
         unwatched = servers.variables | for_commands | urls[0]
         self.direct = direct, self._environment(unwatched)
         if direct.is_private:
-            self._open_private_addresses(direct, self._proxy(direct, FaultPolicy()), is_watched=False)
+            self.direct_proxy = self._proxy(direct, FaultPolicy())
+            self._open_private_addresses(direct, self.direct_proxy, is_watched=False)
         fake, endpoint = App(_FAKE, scenario.fake, True), Endpoint(direct, servers.fake_port)
         if direct.is_private and scenario.fake:
             relay = self.machine.listen(HOST, servers.fake_port, lambda: Forwarder([endpoint.attach]))

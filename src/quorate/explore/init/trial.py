@@ -49,7 +49,8 @@ class Trial:
         async with self._launcher.open(scenario, cluster) as application:
             self._report(f"ok: {', '.join(application.servers.addresses)}")
             deployment = Deployment(scenario, application)
-            await idle_work.start(deployment, "")
+            await idle_work.create_schema(deployment, "", keeps_result=True)
+            await idle_work.start(deployment)
             self._report(f"ok: {', '.join([*(['schema'] if scenario.schema else []), *deployment.first_copies])}")
             profile = await idle_work.learn(deployment)
             runner = Runner(deployment, profile, await application.servers.save(), RunnerSettings())

@@ -1,6 +1,7 @@
 """Starts the apps for the first time, and watches what they do while no action runs."""
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.common import waits
@@ -8,12 +9,19 @@ from quorate.explore.common.footprints import union
 from quorate.explore.run.case import Profile
 
 
-async def start(deployment: Deployment, reset: str) -> None:
-    """Create the schema, and start the first copies. Raises ApplicationError."""
-    await deployment.application.start_helpers()
-    await deployment.wait_until(deployment.application.are_helpers_ready, "http.fake did not listen on $PORT")
+async def create_schema(deployment: Deployment, reset: str, *, keeps_result: bool) -> None:
+    """Prepare the servers for the apps. Raises ApplicationError."""
+    application = deployment.application
+    await application.start_helpers()
+    await deployment.wait_until(application.are_helpers_ready, "http.fake did not listen on $PORT")
     await deployment.require("--reset", reset)
-    await deployment.require("schema", deployment.scenario.schema)
+    if application.schema_made_at is None:
+        async with application.keeping_schema() if keeps_result and not reset else nullcontext():
+            await deployment.require("schema", deployment.scenario.schema)
+
+
+async def start(deployment: Deployment) -> None:
+    """Start the first copies. Raises ApplicationError."""
     deployment.traffic.catalog = await deployment.servers.catalog()
     await deployment.start(*deployment.first_copies.values())
     await deployment.wait_until_idle(waits.QUIET_MIN)

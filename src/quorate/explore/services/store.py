@@ -62,6 +62,10 @@ class Store(ABC):
         """For each kind of data that the application has used, and that is not compared or restored, a description."""
         return {}
 
+    async def volatile_settings(self) -> object:
+        """Return the state that neither ``save`` nor a data directory holds, in a form that can be compared."""
+        return None
+
     async def mark(self) -> None:
         """Begin a run: ``read`` leaves out all earlier messages."""
         return

@@ -39,6 +39,9 @@ _Result = TypeVar("_Result")
 
 _DETACHED: Final = "SELECT 1 FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id = 0"
 """Lists the transactions that have no connection."""
+_IN_MEMORY: Final = (
+    "SELECT table_name FROM information_schema.TABLES WHERE engine = 'MEMORY' AND table_type = 'BASE TABLE'"
+)
 _DETACHED_INTERVAL: Final = 0.15
 """The seconds between two readings of ``_DETACHED``. InnoDB repeats its last result if it is read within 0.1 s."""
 _DETACHED_WAIT: Final = 5.0
@@ -92,6 +95,10 @@ class MySqlStore(SqlStore):
 
     async def _read_variables(self) -> dict[str, str]:
         return dict(await self._run("read", partial(self._execute, "SHOW GLOBAL VARIABLES")))
+
+    async def volatile_settings(self) -> object:
+        variables = {name: value for name, value in (await self._read_variables()).items() if "gtid" not in name}
+        return variables, await self._run("read", partial(self._execute, _IN_MEMORY))
 
     async def catalog(self) -> Catalog:
         return await self._run("read", lambda: self._definitions.catalog)

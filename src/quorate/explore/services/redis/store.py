@@ -88,6 +88,11 @@ class RedisStore(Store):
         self._is_measured = True
         self._settings = await self._read_settings(_SETTINGS)
 
+    async def volatile_settings(self) -> object:
+        statistics = await self._execute(("INFO", "commandstats"))
+        modules = re.findall(r"cmdstat_\w+\.\w+", str(statistics))  # They may have created a search index.
+        return await self._read_settings(_SETTINGS), modules, sum((await self._sizes()).values()) > ROWS_MAX
+
     async def save(self) -> Contents:
         large = await self._catch_up()
         return large.save(_ALL_KEYS) if large else await self._dump()
