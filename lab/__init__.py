@@ -6,6 +6,7 @@
     spec        TLA+ specifications, and the validation of simulated runs against them
     simulation  the production code on virtual machines, with fault injection
     checkers    histories of operations and their consistency models; the conformance kit for participants
+    upstream    scripts that show the behaviour of other software that Quorate works around
 """
 
 from quorate import builds as builds  # This selects the compiled code, so it precedes the imports of the servers.

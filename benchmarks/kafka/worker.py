@@ -72,7 +72,7 @@ def produce(bootstrap: str, topic: str, count: int, size: int, acks: str) -> dic
 
 
 def consume(bootstrap: str, topic: str, count: int) -> dict[str, float]:
-    # By default the client pauses for a second when its queue is full (findings/librdkafka_fetch_backoff.sh).
+    # By default the client pauses for a second when its queue is full (lab/upstream/librdkafka_fetch_backoff.sh).
     consumer = _consumer(bootstrap, topic, **{"fetch.queue.backoff.ms": 10})
     started = time.perf_counter()
     left = count

@@ -48,8 +48,8 @@ _QUIET_START = 3 * SECOND
 _RESEND_INTERVAL = 200 * MILLISECOND
 """The interval for repeating SIGTERM to external programs.
 
-Redis ignores the signal while it writes its first file (findings/redis_drops_sigterm.sh). Quorate's servers get it only
-once, because a second signal makes them exit immediately.
+Redis ignores the signal while it writes its first file (lab/upstream/redis_drops_sigterm.sh). Quorate's servers get it
+only once, because a second signal makes them exit immediately.
 """
 _PARENT_POLL_INTERVAL = 200 * MILLISECOND
 """The interval for checking whether the parent process is still alive."""

@@ -108,7 +108,7 @@ async def _insert(connection: Any, columns: Sequence[str | None], payload: bytes
     adapter = await join_transaction(connection, is_async=is_async)
     event_id = uuid4()
     if dialect_of(adapter.vendor) is MYSQL and payload is not None:
-        # Send Base64, because aiomysql cannot send bytes. See findings/aiomysql_bytes_parameter.sh.
+        # Send Base64, because aiomysql cannot send bytes. See lab/upstream/aiomysql_bytes_parameter.sh.
         encoded = base64.b64encode(payload).decode()
         await adapter.execute(_INSERT.format("from_base64(%s)"), str(event_id), *columns, encoded)
     else:

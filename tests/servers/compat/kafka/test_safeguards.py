@@ -252,7 +252,7 @@ def test_test_cluster_responds_as_apache(
 
 @pytest.mark.parametrize(("in_flight", "stored"), [(5, [b"second"]), (1, [b"first", b"second"])])
 def test_librdkafka_loses_a_rejected_first_batch_as_on_apache(in_flight: int, stored: list[bytes]) -> None:
-    """findings/librdkafka_reports_rejected_batch_as_delivered.sh shows the same on Apache Kafka."""
+    """lab/upstream/librdkafka_reports_rejected_batch_as_delivered.sh shows the same on Apache Kafka."""
     with running_cluster(kafka=1) as cluster:
         kafka = cluster.kafka
         kafka.create_topic("t")
