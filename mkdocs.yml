@@ -138,6 +138,11 @@ nav:
       - runbook.md
   - Internals:
       - internals/architecture.md
+      - internals/consensus.md
+      - internals/storage.md
+      - internals/services.md
+      - internals/libraries.md
+      - internals/search.md
       - internals/formats.md
       - internals/safeguards.md
       - Decisions: internals/decisions/index.md
