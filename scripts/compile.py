@@ -3,7 +3,28 @@
 Usage: python scripts/compile.py default|full [PACKAGE]
 
 The result goes into the folder of the package, by default src/quorate, where ``quorate.builds`` finds it. The default
-build is optional: if it cannot be compiled, this script says why and succeeds. Decision 26 has the reasons.
+build is optional: if it cannot be compiled, this script says why and succeeds.
+
+Each group is a separate run of mypyc, so groups compile in parallel. mypyc's separate compilation is not used, because
+it gives up the optimisations that need to know all subclasses. Most groups use -O1, which compiles much faster than
+-O2. MYPYC_OPT_LEVEL selects another level.
+
+On a hot path, use a list for a short queue, make constants and imported functions ``Final``, replace enum members with
+integers, and mark the objects of each write as ``acyclic``. Compiled code differs from its source in these ways:
+
+- Exceptions cost more, so return a common result, such as a missing node, instead of raising it.
+- The types of attributes and arguments are checked, so a wrong annotation raises TypeError. So can the read of an
+  attribute whose type mypy has narrowed, if a call has changed it since. Put such a read in a separate function.
+- A tuple of fixed length has no identity, and a slice of a whole ``bytes`` object is a copy. Do not compare them with
+  ``is``.
+- A nested function forms a reference cycle with its captured variables if it calls itself, or if another nested
+  function uses it. Use a method and ``functools.partial`` instead.
+- A generator that is dropped before its end does not run its ``finally``, so call ``close``. A generator expression
+  becomes a list.
+- The bounds of a slice of a bytearray or a memoryview are evaluated twice
+  (lab/upstream/mypyc_evaluates_slice_bounds_twice.sh).
+- A patch of a compiled function or constant has no effect. Tests that need one have the marker ``patches``, and the
+  simulation imports such modules from source (``quorate.builds.prefer_sources``).
 """
 
 import ast

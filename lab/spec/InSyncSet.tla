@@ -1,6 +1,6 @@
 ------------------------------ MODULE InSyncSet ------------------------------
 (***************************************************************************)
-(* Sentinel's strict mode (decision 42): PacificA on unmodified Redis.     *)
+(* Sentinel's strict mode: PacificA on unmodified Redis.                   *)
 (* The implementation is src/quorate/servers/sentinel/monitor/strict/leader.py.    *)
 (*                                                                         *)
 (* The sentinels agree on one value, which changes by compare-and-set.     *)

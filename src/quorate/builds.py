@@ -1,8 +1,13 @@
-"""Chooses whether a process imports Quorate's compiled modules or their Python sources (decision 26).
+"""Chooses whether a process imports Quorate's compiled modules or their Python sources.
 
 ``scripts/compile.py`` puts compiled modules into ``_compiled``, where Python itself never looks. A build's manifest
 lists these modules, and the hash of every source file that they depend on. A process uses the fastest build whose
 hashes all match. It compares them once, when it first imports a module that has compiled code.
+
+The compiled code is not beside the sources, because Python would load it there even after a source file was edited. A
+build depends on every module that it imports, because mypyc copies their ``Final`` constants and relies on their types.
+A process that has already imported one of its modules from source does not load it, because the compiled code would
+reject that module's objects.
 
 Importing this module installs an import hook. Each package that has the entry point of a server process imports it
 first, in its ``__init__``. The libraries never import it, so an application gets no hook and runs the sources.

@@ -2,7 +2,7 @@
 
 Such a file is not damaged, so it must never be repaired, replaced or ignored. A file without a version has version 1.
 A later version of a JSON object has the key ``version``. A later version of any other file that has no field for its
-version begins with the line ``quorate-format N``. See docs/internals/formats.md.
+version begins with the line ``quorate-format N``. See docs/internals/storage.md#stored-formats.
 """
 
 import re

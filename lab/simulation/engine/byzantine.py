@@ -1,4 +1,4 @@
-"""Limited Byzantine faults: one member sends invalid messages (decision 25).
+"""Limited Byzantine faults: one member sends invalid messages.
 
 A faulty peer sends absurd numbers, corrupt entries and out-of-order messages. The receiver can either detect each of
 these or is not harmed by it. A faulty peer never makes a plausible false claim about what it holds or has promised,

@@ -1,6 +1,6 @@
 """The last phase of some runs: a quorum starts on empty or old volumes while one member with the real log is down.
 
-Paxos cannot tolerate that, so the world's invariants are off. These are checked instead (decision 45):
+Paxos cannot tolerate that, so the world's invariants are off. These are checked instead (``consensus.terms``):
 
 - A quorum that needs an empty member beside others elects no leader.
 - If a quorum has made a second history, the conflict is detected when the intact member returns.

@@ -3,8 +3,8 @@
 Each epoch has at most one leader, one master address and one vote per sentinel. A sentinel never forgets an epoch that
 it has announced, even after a crash.
 
-These rules are stricter than decision 49 in one case. Like Redis Sentinel, a sentinel still votes if it cannot save
-the vote. A run that fails just that save and then restarts the sentinel is reported as a violation.
+These rules are stricter than the default mode in one case. Like Redis Sentinel, a sentinel still votes if it cannot
+save the vote. A run that fails just that save and then restarts the sentinel is reported as a violation.
 """
 
 from typing import Protocol

@@ -1,4 +1,4 @@
-"""The configurations of a simulated ensemble, and their invariants (decision 43).
+"""The configurations of a simulated ensemble, and their invariants.
 
 - One version has one text, and a member stores only configurations that a leader has proposed.
 - A configuration becomes active only when a quorum of it, and of the one before it, has it on disk.

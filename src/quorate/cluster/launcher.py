@@ -4,6 +4,9 @@ Importing a server takes most of its start time. So the supervisor imports it on
 The member is then reset to the state that exec would give it: its own process group, standard streams, signal handlers
 and name in ``ps``, and only the descriptors that it is meant to have. ``random`` and OpenSSL reseed after a fork.
 
+Importing a server's modules must therefore not start a thread, open a file or a socket, read the environment, or draw a
+random value. The same holds for the supervisor and the producers, because ``fork_server`` forks them too.
+
 Other programs are started with exec. Quorate's servers are also started with exec if the supervisor has threads, or if
 the system has no procfs. This covers macOS, whose system libraries do not support a fork without exec.
 """

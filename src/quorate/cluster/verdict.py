@@ -1,4 +1,4 @@
-"""Decides from the members' health reports whether a cluster is healthy (decision 51, rule 5). It does no I/O."""
+"""Decides from the members' health reports whether a cluster is healthy. It does no I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

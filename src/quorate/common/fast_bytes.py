@@ -1,4 +1,9 @@
-"""The functions of librt that the hot codecs use (decision 34).
+"""The functions of librt that the hot codecs use.
+
+``struct`` allocates a Python object for each number, whereas compiled code reads and writes numbers directly with
+librt. The ``read_...`` functions raise IndexError at the end of the buffer, so check the length first. They return
+fixed-width integers, which wrap around in compiled code, so assign the result to an ``int`` before you calculate with
+it.
 
 The only other module that imports librt is Kafka's ``record_loops``.
 

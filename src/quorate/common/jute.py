@@ -4,7 +4,7 @@
 ``vector<T>`` is an int32 count and items, -1 for null. Records are concatenated fields without tags.
 
 Decoding is bounded: every length is checked against the bytes that are there before anything is taken. Hot paths use
-the precompiled structs or librt's functions directly (decision 34); everything else goes through
+the precompiled structs or librt's functions directly (``fast_bytes``); everything else goes through
 :class:`Reader`.
 """
 

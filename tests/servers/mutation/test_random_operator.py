@@ -1,4 +1,4 @@
-"""The invariants of the random operator detect the faults that decision 51 removed, when they are planted again."""
+"""The invariants of the random operator detect planted bugs with which a node guesses its cluster or its data."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""``quorate format``: prepares an empty data directory for a member's first start (decision 51).
+"""``quorate format``: prepares an empty data directory for a member's first start.
 
 The member becomes a *founder*, which begins a new cluster, or a *joiner*, which joins an existing one.
 """

@@ -1,7 +1,7 @@
 """``quorate rejoin``: sets a stopped node's history aside, so that it adopts the history of the other nodes.
 
 Nodes have two conflicting histories if their logs have diverged, for example after a volume was not mounted. Run this
-command on the nodes whose history you give up (decision 45).
+command on the nodes whose history you give up.
 """
 
 import argparse

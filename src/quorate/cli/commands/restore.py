@@ -1,9 +1,9 @@
 """``quorate restore``: creates the data directory of a member of a new cluster from a backup.
 
 Restore the same backup with the same ``--time`` on every member before starting any of them. The numbers that clients
-compare (zxids, versions, revisions) are not used again, and the old sessions and leases are ended (decision 22).
+compare (zxids, versions, revisions) are not used again, and the old sessions and leases are ended.
 
-A restored Kafka controller instead stays in its old cluster, and uses another node's metadata (decision 51).
+A restored Kafka controller instead stays in its old cluster, and uses another node's metadata.
 """
 
 import argparse

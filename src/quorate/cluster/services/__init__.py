@@ -2,6 +2,11 @@
 
 A service that is added here is started, supervised and probed like the others. Each one has its own module, which
 imports no server code, so that a cluster starts quickly.
+
+A member reports its role through systemd's sd_notify protocol, and only while its own health report shows no problem.
+The supervisor therefore needs no probes or credentials, and the same members work in units with ``Type=notify``. A
+ZooKeeper member announces its mode regardless of its health. Redis servers report nothing, so they are polled.
+tests/tools/integration/cli/greeter.py is a small example of a service.
 """
 
 from quorate.cluster.services import consul, eureka, http, kafka, kv, mysql, postgres, redis, sentinel, zookeeper

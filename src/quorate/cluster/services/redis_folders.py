@@ -1,8 +1,13 @@
-"""Reads the folders of Redis servers to decide which server may start as the master (decision 51).
+"""Reads the folders of Redis servers to decide which server may start as the master.
 
 When a replica syncs, it discards any data that its master does not have. The last master therefore stays the master,
 unless it has lost its data while another server still has some. Both ``uniform`` and ``compose`` describe their
 servers to this module as a ``Group``.
+
+The last master is normally the one that the sentinels' files name. Those files are outdated if the sentinels could not
+save a failover, so a master that at least half of the servers name in their own rewritten files takes precedence.
+Timestamps are never used, because copying a file changes them. If that master has no data and several other servers
+have some, the user must choose, because an append-only file has no replication offset.
 """
 
 import re

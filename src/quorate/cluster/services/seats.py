@@ -1,4 +1,4 @@
-"""Checks that the members about to start are compatible with the data from earlier starts (decision 51).
+"""Checks that the members about to start are compatible with the data from earlier starts.
 
 A member's *seat* is its id, its role and the set of voters in its cluster. Its data is valid only for the seat in which
 it was written. For example, if a cluster restarts with different voters, the new voters can form a quorum without the

@@ -1,4 +1,4 @@
-"""Initializes (formats) the data directories of the members of ``quorate up`` (decision 51).
+"""Initializes (formats) the data directories of the members of ``quorate up``.
 
 All members of a service are in one data folder. If none of them has data, they form a new cluster. Otherwise, a member
 whose directory was deleted joins the existing cluster. A Redis member joins as a replica.

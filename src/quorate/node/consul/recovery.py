@@ -1,10 +1,14 @@
-"""Recovers a cluster that has lost its quorum, from Consul's ``raft/peers.json`` (decision 38).
+"""Recovers a cluster that has lost its quorum, from Consul's ``raft/peers.json``.
 
 The listed servers wait for one another before they start their stores. The server with the most up-to-date log writes
 that log as the snapshot of a new cluster, and ``server_membership`` makes the others join that cluster. The old files
 are not modified, so after a crash these steps are simply repeated. A server removes ``peers.json`` after it has stored
 its new state, and before its store starts. So if a server has the new state but has never served with it, any
 ``peers.json`` is left over from a completed recovery.
+
+A recovery can lose writes, including one that gave a lock to another holder. It therefore ends all sessions, and
+advances the revisions and lock indexes. Client agents cannot tell an old cluster from the new one, so the new one
+records its ancestors. A voter of an ancestor that was left out of the recovery stops when it sees the new cluster.
 """
 
 import json

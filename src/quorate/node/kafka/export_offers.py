@@ -6,6 +6,8 @@ controllers. Each then chooses by the same rule: the log that a new Paxos leader
 
 The exported epoch exceeds every epoch that Apache Kafka has used, because broker-only nodes keep Apache Kafka's old log
 and ``quorum-state``, and ignore a quorum with a lower epoch.
+
+An offer's file is named ``controller-ID-BALLOT-OFFSET-EPOCH-CRC.offer``, and has the format of ``metadata.snapshot``.
 """
 
 import re

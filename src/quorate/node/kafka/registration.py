@@ -1,9 +1,17 @@
-"""The znodes of a broker with ZooKeeper-mode settings. They keep a second broker from starting (decision 50).
+"""The znodes of a broker with ZooKeeper-mode settings. They keep a second broker from starting.
 
 ``/quorate-kafka`` names the broker and its cluster, even while the broker is stopped. The broker's process holds the
 ephemeral ``/quorate-kafka/lock``. That znode outlives a crash, so it does not prove that the holder runs. Another
 process of the same broker therefore writes a challenge into it. If the holder erases the challenge, the other process
 refuses to run. If the holder's session ends instead, the other process takes the lock.
+
+The first znode is persistent, because an ephemeral one would let a second broker take over the clients while the first
+restarts. It has JSON with the broker's ``id``, ``host``, ``listeners`` and ``cluster``. ``/brokers/ids/ID`` is
+ephemeral, and has version 5 of Apache Kafka's registration.
+
+A broker with data does not wait for ZooKeeper. It restores the znodes if they are lost, and stops if they name another
+broker. A broker without data may start without ZooKeeper only if it has ``broker.id=1``, so at most one cluster of a
+compose file starts in that way. If ZooKeeper's name resolves to another machine, even that broker waits.
 
 Nothing is written to a ZooKeeper that Apache Kafka uses.
 """

@@ -1,7 +1,7 @@
 """Makes a stopped Kafka controller the only voter of its quorum (``quorate member force``).
 
 It writes a snapshot of everything that the controller has accepted. The snapshot ends with a new leader term, so any
-controller that has committed more entries has a conflicting history (decision 45).
+controller that has committed more entries has a conflicting history (``consensus.terms``).
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Sets a stopped node's history aside, so that it adopts that of the other nodes at its next start.
 
-This implements ``quorate rejoin``, which is needed when the logs of a cluster's nodes have diverged (decision 45).
+This implements ``quorate rejoin``, which is needed when the logs of a cluster's nodes have diverged.
 Files that are *set aside* are moved or renamed, not deleted. A Kafka broker's *positions* are the files that record the
 newest metadata that was applied to each log directory.
 """

@@ -1,8 +1,8 @@
-"""Gives a stopped Kafka controller the metadata of other nodes (``quorate restore kafka-controller``, decision 51).
+"""Gives a stopped Kafka controller the metadata of other nodes (``quorate restore kafka-controller``).
 
 The new log continues the history of its source with a term of its own, and has this controller as its only voter. A
 broker that has seen no newer metadata than the source therefore continues as if the controller had restarted. Any other
-node is in conflict with the new log (decision 45), and stops with its data intact.
+node is in conflict with the new log (``consensus.terms``), and stops with its data intact.
 """
 
 import asyncio

@@ -1,8 +1,13 @@
-"""Chooses the time of a restore, from which the new cluster's zxids and revisions are derived (decision 22).
+"""Chooses the time of a restore, from which the new cluster's zxids and revisions are derived.
 
 A later restore has a later time, so it cannot repeat the numbers of an earlier one. All members of one cluster need the
 same numbers, but each is restored by its own command, so the operator passes the same time to each. Times are in Unix
 seconds.
+
+A zxid's epoch becomes the seconds since 2020. The store's revision, lease ids, versions and lock indexes become the
+microseconds since 2020. These grow faster than a cluster uses them. A single member, the admin server, and Consul's
+snapshots and ``peers.json`` use their own clock. Members that were given different times have different histories, and
+refuse each other.
 """
 
 import time

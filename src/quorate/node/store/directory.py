@@ -1,4 +1,4 @@
-"""The identity of a store member's data directory, and the checks of ``node.toml`` against it (decision 51).
+"""The identity of a store member's data directory, and the checks of ``node.toml`` against it.
 
 The file ``quorate.identity`` has two lines: a JSON object with the fields of ``Identity``, and its CRC-32 in
 hexadecimal. A directory is *formatted* if it has that file.

@@ -1,4 +1,4 @@
-"""The relay's state machine (decision 53).
+"""The relay's state machine.
 
 A *series* is a run of consecutive events with the same key. The *driver* is the code that performs the I/O. All
 guarantees follow from three rules, which hold even if several relays run, stop or resume at any time:

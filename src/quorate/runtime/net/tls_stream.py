@@ -1,7 +1,9 @@
 """A TLS connection. OpenSSL implements the protocol (``ssl.SSLObject``), and this module moves its bytes over TCP.
 
 The event loop's own TLS support is not used. It reports a connection only after the handshake, which is too late for
-admission control, and it costs more per request (decision 33).
+admission control, and it costs more per request.
+
+OpenSSL's memory buffers never shrink, so the bytes pass through them in small pieces.
 """
 
 import asyncio

@@ -5,7 +5,7 @@ their responses split into small groups that alternate. So the leader expects as
 its last batch, and proposes when they have arrived or a timeout expires. A leader with few outstanding writes never
 waits.
 
-Sources: PostgreSQL's ``commit_delay`` and ``commit_siblings``; decision 32.
+Sources: PostgreSQL's ``commit_delay`` and ``commit_siblings``.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""A small file beside a log that records how far the log was durable (decision 36).
+"""A small file beside a log that records how far the log was durable.
 
 A log cannot prove its own length: a truncated file, a deleted newest file and an old copy all look like a shorter
 log. The superblock holds a lower bound of the durable end. It is written only after the log's fsync, so no crash can
@@ -8,6 +8,10 @@ an fsync.
 The file is one sector, overwritten in place:
 
     "QUORMARK", u32 version, u64 member id, u16 length of the body, body, zeros, u32 CRC-32 of all bytes before it
+
+Before a leader makes a member truncate its log, the member lowers the position and syncs the superblock. A missing or
+unreadable superblock does not prevent a start, because Apache's data directories have none. A later version must keep
+the file's size and its checksum.
 """
 
 import logging

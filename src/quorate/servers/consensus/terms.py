@@ -1,11 +1,47 @@
-"""The identity and the history of a replicated log, as the list of its terms (decision 45).
+"""The identity and the history of a replicated log, as the list of its terms.
 
 A *term* is the part of a log that one leader wrote. The leader gives it a random id. So two logs that have the same
 term at an index are equal up to that index, as in Raft's log matching property. That stays true when members lose
 their disks and use an epoch again. The id of the first term is the *origin*, which identifies the log.
 
+Consensus assumes that a member never forgets, but a volume can be missing, restored or copied to the wrong machine.
+Members that have forgotten can form a quorum, and write different entries at indices and epochs that were already used.
+The log then has a *fork*. Neither a cluster id from the configuration nor the logs' offsets can reveal it. These rules
+do:
+
+- **Identity.** The list of terms is stored in the log and in each snapshot. A log gets a new origin when a cluster is
+  created, when data is imported, and when a backup is restored. A Kafka controller that is restored from other nodes
+  instead keeps the origin, and adds a term. Comparing two lists therefore detects both another cluster and a fork of
+  the same cluster.
+- **Comparison.** Whenever two members connect, each sends its terms, and the highest index that it knows to be
+  committed. Each member also stores that index on disk. ``zookeeper.server.history_guard`` does this within Apache's
+  formats, and ``kafka.metadata.position`` for the brokers, which only read the log.
+- **Prevention.** A member that has lost its log has no vote, and creating a cluster is an explicit act
+  (``paxos.admission``). After a member starts, its first election waits up to one election timeout for all other
+  members, and then includes every connected one. ZooKeeper waits only 200 ms after a quorum agrees, as Apache's does.
+- **Conflict.** Two histories are never merged. Members with conflicting histories exchange no further messages, and
+  change no entry. A member stops if the members that share its history cannot form a quorum. It also stops if it has
+  created a cluster of one member, and then learns that it was already part of a larger one.
+
+So if a single member returns with a conflicting history, the majority keeps serving, even if it lacks writes that this
+member acknowledged. The returning member stops and keeps its files, and ``quorate rejoin`` moves its history aside. The
+other members report which entries exist only on the stopped one.
+
+The comparison has three limits:
+
+- If every copy of a write is lost or on a node that is down, the running nodes serve without it. They report a conflict
+  when a node with the write returns, but forget that conflict if they all restart while that node is down.
+- A member learns that a write is committed a moment after the client does, and stores that index within 100 ms. If it
+  crashes in between, and all other copies of the write are rolled back, the loss is not detected.
+- A full list keeps only the first term and the most recent ones (``TERMS_MAX``). A fork within the dropped terms is not
+  detected.
+
 The encoding of a history is ``u64 end`` and its terms, each
 ``u64 first, u64 id, u64 epoch, u64 began_ms, u8 count, count * u64 voter``.
+
+In Paxos, a leader's first entry is a no-op whose payload is its term, with ``first`` set to 0. The voters are those
+that took part in its election. When a new member has received the log, the leader logs the term again with that member
+added. Sentinel's no-ops are empty.
 """
 
 import struct

@@ -1,7 +1,7 @@
 """The fixed timings of Consul's API, and of the requests between agents and servers.
 
 The comment after a value names its source in Consul, or gives the reason for our own choice. We need our own values
-because heartbeats and Paxos replace Consul's gossip and Raft (decision 39).
+because heartbeats and Paxos replace Consul's gossip and Raft.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""Connects a Eureka server with the catalog of the Consul server in the same process (decision 57).
+"""Connects a Eureka server with the catalog of the Consul server in the same process.
 
 Every server shows the catalog's instances from Consul's and Curator's clients in its lists, even without a majority.
 In the other direction, the leader of the store keeps a copy of its own Eureka instances in the catalog. So Consul's and

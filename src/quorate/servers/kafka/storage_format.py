@@ -2,7 +2,12 @@
 
 Every directory gets a ``meta.properties``. A controller's metadata directory first gets the *bootstrap snapshot*, with
 the features and users of a new cluster, and the initial voters of a dynamic quorum (KIP-853). A controller that joins
-an existing cluster also gets the file ``JOINING`` (decision 51).
+an existing cluster also gets the file ``JOINING``.
+
+A bootstrap snapshot, or Apache Kafka's own metadata log, marks a controller as a *founder*, which may create a cluster.
+A broker gets no such mark, so changing its ``process.roles`` cannot create a cluster. The mark is ignored if the
+directory also has ``JOINING``, a broker's copy of the metadata, or the file which shows that a controller has had
+metadata (``kraft_import.GUARD``).
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,6 +1,6 @@
 """The fixed timings of the registry. Clients choose the TTLs and the intervals of their checks.
 
-The comment after a value names its source in Consul, or gives the reason for our own choice (decision 48).
+The comment after a value names its source in Consul, or gives the reason for our own choice.
 """
 
 from typing import Final

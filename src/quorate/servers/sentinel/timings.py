@@ -1,8 +1,7 @@
 """The fixed timings of Sentinel. Those that ``SENTINEL DEBUG`` changes are in ``config.debug_parameters``.
 
 The comment after a value names its source in Redis Sentinel, or gives the reason for our own choice. Quorate needs
-timings of its own because it acts on each reply, whereas Redis Sentinel acts only on its 100 ms timer (decision 17 in
-docs/internals/decisions).
+timings of its own because it acts on each reply, whereas Redis Sentinel acts only on its 100 ms timer.
 
 A *switch* is the moment at which a sentinel adopts a new master (``+switch-master``). A *repair* reconfigures a server
 that has the wrong role or the wrong master.

@@ -8,6 +8,10 @@ database.
 
 That outcome does not claim that the branch is lost. A migration that drops the log's table leaves the same evidence,
 but loses no application data. Only a look at that data can tell the two cases apart.
+
+A witness row in ``quorate_txn`` has the deadline in Unix milliseconds (``until``), the ``gtid`` and the participant
+(``branch``). Kafka's witness is a record in partition 0, whose value is the gtid. Its timestamp is the deadline, but at
+most 50 minutes ahead.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""The identity and the history of a decision log, as the enrollments of its coordinators (decision 45).
+"""The identity and the history of a decision log, as the enrollments of its coordinators.
 
 Presumed abort concludes from a missing record that a transaction was never committed. That is wrong if the log is
 another one, an empty one, or an old copy. So each coordinator process draws a random *enrollment*, which its
@@ -9,6 +9,8 @@ to know what it has forgotten.
 
 The times of an enrollment all come from its own process, so other clocks do not matter. Enrollments are kept in
 registers, so every ``DecisionLog`` supports them.
+
+A register's value is the JSON ``{enrollment: end}``, with Unix seconds, for its most recently extended enrollments.
 
 A copy that was made after an enrollment's extension knows the transactions of that extension, but may lack their
 decisions. It looks exactly like the log of a coordinator that crashed. Only a participant that has committed can reveal

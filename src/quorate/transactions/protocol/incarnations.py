@@ -1,4 +1,4 @@
-"""Keeps recovery honest when a participant's server fails over or is restored (decision 46).
+"""Keeps recovery honest when a participant's server fails over or is restored.
 
 Such a server may lack branches that it has committed, or list them as prepared again. It then has another
 *incarnation*. One register of the log has the last incarnation of each participant that reports one.
@@ -9,6 +9,12 @@ Such a server may lack branches that it has committed, or list them as prepared 
 
 Services with different participants may share a log, and any of them raises its horizon. So the horizon says nothing
 about one participant. The register also has, for participants of every kind, how far their decisions were deleted.
+
+A sweep neither closes nor deletes a decision that names a participant outside its own configuration. The register's
+value is a JSON object with the fields of ``Server`` for each participant.
+
+PostgreSQL assigns transaction ids again after it has lost transactions. A branch therefore records its WAL position
+when it votes, and recovery trusts its id only if the server's history includes that position.
 """
 
 import json

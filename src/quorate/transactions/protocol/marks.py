@@ -5,6 +5,8 @@ Decisions are deleted after a minute, so they cannot show what last night's back
 So a database's mark always lies between the confirmed and the issued one. An earlier mark shows that the database has
 lost commits, and a later one that the log has. Backups of one moment agree, and are not reported.
 
+The participant's register ``mark`` is a JSON list of the name of the series, the confirmed mark and the issued one.
+
 The report is a record without branches and with a heuristic outcome. So it is listed, counted and acknowledged like the
 report of one lost branch.
 """

@@ -1,7 +1,11 @@
 """The decision record of a transaction, which is written once by compare-and-set.
 
-It is versioned JSON, so that the log's own tools can read it (``psql``, ``quorate kv get``). See
-docs/internals/formats.md.
+It is versioned JSON, so that the log's own tools can read it (``psql``, ``quorate kv get``).
+
+The object has ``v``, ``gtid``, ``decision`` ("commit" or "abort"), ``branches`` (a token for each participant), ``at``
+(Unix seconds) and ``by``. ``reason``, ``done``, ``heuristic`` and ``resolved`` are optional. The store's token is
+empty. PostgreSQL's is ``xid start:timeline:LSN:system``, with the server's start in Unix milliseconds and its system
+identifier. Kafka's is ``register:version:topic:partition:offset``, which locates a record of the first attempt.
 """
 
 import json

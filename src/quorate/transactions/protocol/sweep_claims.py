@@ -2,6 +2,9 @@
 
 A sweep recovers only its own participants, so it must not take the turn of a service that has others. Each set of
 participants therefore has its own register, with the time and the coordinator of its last sweep.
+
+The register's name is the first 16 hex digits of the SHA-256 of the participants' sorted names, joined by spaces. Its
+value is the JSON ``[time, coordinator]``.
 """
 
 import hashlib

@@ -51,7 +51,7 @@ SEQUENCES = [
     ("kafka-image", "kill 3; unmount 1; unmount 2; start 1; start 2; write; repair"),
     ("kafka-defaults", "outage; wipe 3; repair; move 2; start 2; repair; rewind 3; start 3; write; repair"),
     ("kafka-single", "edit; start 2; start 3; repair"),
-    # If members 1 and 2 elect a leader before member 3 has started, member 3 may stop (decision 45), which the liveness
+    # If members 1 and 2 elect a leader before member 3 has started, member 3 may stop, which the liveness
     # check exempts. The originals keep it running. See ``old_and_behind_by_an_election`` in test_originals.py.
     *[
         (cluster, "restore 1; repair; kill 2; kill 3; restore 1; start 1; repair")

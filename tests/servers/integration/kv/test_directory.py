@@ -1,4 +1,4 @@
-"""Formatting a member's directory, and the checks of its configuration file against it (decision 51)."""
+"""Formatting a member's directory, and the checks of its configuration file against it."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""Servers recover from a lost quorum with ``raft/peers.json`` (decision 38). Time is virtual."""
+"""Servers recover from a lost quorum with ``raft/peers.json``. Time is virtual."""
 
 import pytest
 from tests.support.virtual_cluster import Server, VirtualCluster

@@ -1,4 +1,4 @@
-"""No acknowledged write is lost while servers join, leave and are replaced under faults (decision 38).
+"""No acknowledged write is lost while servers join, leave and are replaced under faults.
 
 All sides of a partition get writes. So if two leaders commit, one of them loses what it has acknowledged.
 """

@@ -1,4 +1,4 @@
-"""Founders, joiners, replaced disks and changed addresses, on whole hosts (decision 51)."""
+"""Founders, joiners, replaced disks and changed addresses, on whole hosts."""
 
 from collections.abc import Callable
 from typing import Any

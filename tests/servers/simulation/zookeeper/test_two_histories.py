@@ -1,4 +1,4 @@
-"""A majority loses or rolls back its disks, in virtual time. No history is merged or overwritten (decision 45)."""
+"""A majority loses or rolls back its disks, in virtual time. No history is merged or overwritten."""
 
 import re
 from copy import deepcopy

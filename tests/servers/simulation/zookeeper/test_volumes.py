@@ -1,4 +1,4 @@
-"""Unmounted logs, empty databases and a grown standalone server, in virtual time (decision 51)."""
+"""Unmounted logs, empty databases and a grown standalone server, in virtual time."""
 
 from collections.abc import Callable
 from copy import deepcopy

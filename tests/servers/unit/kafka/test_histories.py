@@ -1,4 +1,4 @@
-"""Tests that brokers never mix two histories of the metadata (decision 45), on whole nodes in virtual time."""
+"""Tests that brokers never mix two histories of the metadata, on whole nodes in virtual time."""
 
 import re
 

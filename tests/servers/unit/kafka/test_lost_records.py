@@ -1,4 +1,4 @@
-"""What brokers serve and report after they have lost records (decision 51), on whole nodes in virtual time."""
+"""What brokers serve and report after they have lost records, on whole nodes in virtual time."""
 
 import pytest
 from tests.servers.unit.kafka.client_requests import batch, create, fetch, produce, values

@@ -1,4 +1,4 @@
-"""Incidents after which intact replicas serve without an operator (decision 51), on whole nodes in virtual time."""
+"""Incidents after which intact replicas serve without an operator, on whole nodes in virtual time."""
 
 import itertools
 

@@ -163,7 +163,7 @@ script["compile_build"]("default", script["SOURCES"])
 
 
 def test_nested_functions_form_no_cycles() -> None:
-    """Compiled, a nested function is in a cycle if it or a sibling refers to it (decision 26)."""
+    """Compiled, a nested function is in a cycle if it or a sibling refers to it (scripts/compile.py)."""
     found = set()
     for path in " ".join(SCRIPT["GROUPS"].values()).split():
         for outer in ast.walk(ast.parse((SCRIPT["SOURCES"] / f"{path}.py").read_bytes())):

@@ -1,7 +1,7 @@
 """Kafka's images: Apache's, Confluent's, Bitnami's, wurstmeister's and Debezium's.
 
-One broker in ZooKeeper mode runs as it is configured (decision 50). Several brokers with the same ensemble and chroot
-are converted to KRaft mode: each becomes a controller too, and they store nothing in ZooKeeper.
+One broker in ZooKeeper mode runs as it is configured (``kafka.config.zookeeper_mode``). Several brokers with the same
+ensemble and chroot are converted to KRaft mode: each becomes a controller too, and they store nothing in ZooKeeper.
 """
 
 import re

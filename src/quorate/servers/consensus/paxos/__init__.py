@@ -1,4 +1,4 @@
-"""Multi-Paxos: a replicated log of opaque commands for one group of members. Decision 7 describes the variant.
+"""Multi-Paxos: a replicated log of opaque commands for one group of members. A leader adopts whole logs.
 
 The core, without I/O:
 

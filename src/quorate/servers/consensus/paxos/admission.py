@@ -1,4 +1,4 @@
-"""The rules that give a member its vote (decision 51).
+"""The rules that give a member its vote.
 
 A vote belongs to a journal, not to a sid, because a member with a new journal has forgotten what it promised and
 accepted. So each journal has a random id. The configuration records it, and a member announces it on each connection.
@@ -9,7 +9,30 @@ one to the new journal. Each changes the voters by one, as in ``members``. The f
 alone. So every later election learns of it, and counts neither the old disk nor a promise that was made from it.
 
 A founder that missed the first election is recorded without a journal. Its first journal counts in an election, because
-the operator has declared that the member is new.
+the operator has declared that the member is new. If a joiner replaces that founder, the joiner must be admitted before
+it votes, because the founder may already have voted.
+
+The directory and the journal have separate ids, because a log can be lost while its directory keeps its id. So a
+*joiner*, which was formatted for an existing cluster, has no vote. Neither has an old disk that is mounted again after
+it was replaced. A node that is not in the member list receives the log, but does not vote.
+
+A cluster is created by a quorum of *founders* whose logs are empty. The first leader's first write lists the members,
+with the cluster's name and ``accept_quorum``. A founder that meets a member with a log permanently becomes a joiner,
+because the cluster exists already.
+
+An admission has two conditions. The member must have the committed state. And after the member has connected, a quorum
+of the *other* members must confirm that they still follow this leader (Liskov and Cowling, "Viewstamped Replication
+Revisited", 2012, section 4.3).
+
+Sometimes too few members have a vote to form a quorum. All members are then admitted together, on two conditions.
+First, all of them must take part in the election, so that none can be relying on a promise that another has forgotten.
+Second, the most up-to-date log must be safe to adopt. It is safe if it certainly has every committed entry, as in a
+group of two, or if it has just been restored from a backup. Kafka's static quorum is an exception. Apache's recovers by
+itself when most of its disks were formatted again, so ours does too, once every controller takes part.
+
+A script that formats every empty directory as a founder, as Kafka's images do, can let a founder vote after its disk
+was wiped. That happens if another member goes down before the founder's first start, returns only after the wipe, and
+then connects to the founder.
 """
 
 from collections.abc import Collection, Mapping

@@ -12,6 +12,9 @@ A proof is the HMAC-SHA256 (RFC 2104) of the prover's role and both Hellos, unde
 random bytes, the cluster id, and the sids of the sender and the intended receiver. So a proof cannot be replayed on
 another connection, in the other direction, or for another member or cluster.
 
+A Hello is ``"QPAX", u16 version, u64`` BLAKE2b-64 of the cluster's name, ``u16 sender, u16 receiver``, and the random
+bytes. The role is ``dials`` or ``is dialled``, and the dialler's Hello comes first.
+
 The first 8 random bytes are the same in all handshakes of a process. They distinguish two processes that claim the same
 sid.
 

@@ -5,7 +5,7 @@ runs once for all events, with one write and one fsync of the journal, one frame
 flush of the service.
 
 Each connection begins with the member's history. Members whose histories are in conflict exchange nothing else,
-and one of them may have to stop (decision 45). Its announcement follows (``admission``), and the members that
+and one of them may have to stop (``consensus.terms``). Its announcement follows (``admission``), and the members that
 it knows, so that one that has missed a change of addresses finds the leader.
 """
 

@@ -1,6 +1,7 @@
 """The write-ahead log.
 
-The segment files ``journal/<number>`` are numbered in hex from 1. Each has a 16-byte header, followed by records:
+The segment files ``journal/<number>`` are numbered in hex from 1. Each has the header
+``"QUORJRNL", u32 version, u32 number``, followed by records and zeros. A record is:
 
     u32 body length, u8 kind, u32 durable, u32 CRC-32 of the body, u32 CRC-32 of the preceding fields;
     body; u8 255
@@ -16,6 +17,9 @@ The segment files ``journal/<number>`` are numbered in hex from 1. Each has a 16
     DECIDED  index: the entries up to it are chosen
     STATE    promised, accepted, base, last, decided: the result of all earlier segments; and the journal's id.
              Each segment starts with it
+
+The kinds are numbered PROMISE 1, ADOPT 2, PART 3, APPEND 4, INSTALL 5, STATE 6 and DECIDED 7. ``count`` is a u32, all
+other numbers are u64, and ``wire`` describes the entries. Segments of version 4 are read too, but never extended.
 
 A segment is started only when all earlier ones are durable. A segment other than the newest can be removed once a
 snapshot covers the entries in it (up to ``last`` in the next segment's STATE).

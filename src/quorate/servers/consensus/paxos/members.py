@@ -4,6 +4,14 @@ Members change one at a time. A new configuration takes effect at its position i
 Every quorum of the old configuration intersects every quorum of the new one, so the two cannot choose different entries
 (Ongaro, "Consensus", 2014, 4.1 and 4.2). This requires that the previous configuration and an entry of the leader's own
 ballot are both chosen.
+
+A proposer computes its phase-1 quorum from the configuration in the log that it is about to adopt, and gives up if it
+is not in that configuration. A new member receives the log before it is added, so it does not slow down the quorum. A
+leader that removes itself leads until the change is chosen, without counting itself.
+
+The payload is ``u16 count`` and, by ascending sid, ``u16 sid, u16 length`` and lines ``name=host:port``. A member can
+also have the lines ``directory`` (its directory's id), ``@journal`` (the id of the journal that may vote, in hex) and
+``@rules`` (the cluster's name and ``accept_quorum``). A journal's id is odd for a founder, and 2 for a revoked vote.
 """
 
 import struct

@@ -13,7 +13,7 @@ elections. So the timeout adapts: it doubles when a suspected member sends a mes
 after a stable period. A process that dies closes its connections, so it is replaced as quickly as before.
 
 A disk that was replaced or rolled back shows only at a start. So the first election after a start waits one election
-timeout for all members, and includes all connected ones (decision 45). ``admission`` says who has a vote.
+timeout for all members, and includes all connected ones. ``admission`` says who has a vote.
 """
 
 from collections.abc import Hashable, Sequence

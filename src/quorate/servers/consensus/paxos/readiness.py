@@ -1,4 +1,4 @@
-"""The reasons why a member is not ready, and their remedies (decision 51, rule 3)."""
+"""The reasons why a member is not ready, and their remedies."""
 
 from collections.abc import Callable
 

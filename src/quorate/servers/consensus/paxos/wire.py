@@ -3,6 +3,33 @@
 A connection starts with a handshake (``handshake``). Frames follow: ``u32 length``, then items of
 ``u8 kind, u32 length, body``. Everything sent to a member in one batch forms one frame.
 
+An *entry* is ``u8 kind`` (0 command, 1 no-op, 2 members), ``u32 length`` and the payload. The items are::
+
+    1  Probe            u64 ballot
+    2  ProbeReply       u64 ballot, u8 granted, u64 promised
+    3  Prepare          u64 ballot, accepted, last, decided, released
+    4  Promise          u64 ballot, accepted, last, decided, first, previous; entries
+    5  AcceptSync       u64 ballot, first, decided, previous; entries, at least up to the leader's first in this ballot
+    6  Accept           u64 ballot, first, decided; entries
+    7  Accepted         u64 ballot, last
+    8  Behind           u64 ballot, base
+    9  Lead             u64 ballot
+    10 ReadRequest      u64 number
+    11 ReadReply        u64 number, i64 index (-1: no leader)
+    12 Nack             u64 ballot, promised
+    13 Heartbeat        u64 ballot, number, decided
+    14 HeartbeatReply   u64 ballot, number
+    15 SnapshotRequest  u64 index (0: newest), offset; repeated until the snapshot is installed, so that it is kept
+    16 SnapshotChunk    u64 index (0: none), size, offset; up to 1 MiB
+    17 Change           u64 number, u8 action (1 add, 2 remove, 3 transfer leadership), u16 sid, u64 timeout (ns);
+                        for action 1, ``members`` with only the new member
+    18 Changed          u64 number, u8 status (0 done, 1 not the leader, 2 invalid, 3 failed); text
+    19 History          u64 decided; terms (``consensus.terms``). It is a connection's first item
+    20 Announcement     ``members`` with only the sender. It follows the History
+    21 Addresses        u64 decided; ``members`` at that index. It is repeated when they change
+
+Entries start at the index ``first``. ``previous`` is the id of the term before that index, or 0 if that is unknown.
+
 Integers are big-endian. Every received length is checked before memory is allocated; a violation raises
 RemoteProtocolError.
 """

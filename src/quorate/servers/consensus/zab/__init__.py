@@ -14,7 +14,7 @@ In each epoch, a member goes through these phases:
 
 A reconfig is an entry that changes the members (``configuration``). A member has an *active* configuration, which it
 knows to be committed, and at most one *pending* one. While one is pending, every step needs a quorum of both. Members
-learn active configurations from each other's votes. Decision 43 has the rules and the reasons.
+learn active configurations from each other's votes. ``configuration`` has the rules and the reasons.
 
 ``history`` holds a member's entries. ``peer`` is the whole member as one core (``consensus.contract``), and
 ``standalone`` is the core of a single server. ``wire`` is Apache ZooKeeper's wire format; ``election_links`` and

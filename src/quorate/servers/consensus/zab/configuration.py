@@ -10,6 +10,31 @@ The same text is in votes, in NEWLEADER, in reconfig transactions and in ``/zook
 Without groups, a quorum is more than half of the participants. With groups, it is more than half of the weight in more
 than half of the groups, where groups of weight 0 do not count.
 
+A member stores an *active* configuration, which it knows to be committed, and at most one *pending* one. The version of
+a configuration is the zxid of its transaction. The election is only a hint, so these rules keep a reconfig safe if its
+leader fails:
+
+1. A member stores a configuration as pending before it logs the reconfig.
+2. The reconfig needs a quorum of the old configuration and one of the new. So does every later entry that is proposed
+   before the reconfig commits.
+3. A follower stores the new configuration as active before it acknowledges an entry that needs only the new quorum.
+4. Votes carry the active configuration, and a member adopts a newer one that it sees in a vote. The exception is a
+   member that has already completed discovery with a leader: it gets the configuration from that leader.
+5. A leader refuses a learner whose active configuration is newer than its own. Together with rules 2 and 3, this keeps
+   a leader that missed the commit from winning a quorum of the new configuration.
+6. A leader with a pending configuration needs both quorums for ACKEPOCH and for NEWLEADER, whereas Apache's needs only
+   the old one for ACKEPOCH. The configuration becomes active when the epoch is established. If it makes an observer a
+   voter, that observer counts for these two steps. It gets a snapshot instead of a DIFF, because Apache's observer
+   acknowledges NEWLEADER before it logs a DIFF.
+7. A leader synchronises a learner only if that learner has activated the leader's last committed reconfig. An
+   established leader also synchronises no learner while a reconfig is pending. The reason is that Apache's learners
+   activate the configuration in NEWLEADER, even if it is not committed.
+
+A leader hands over to a successor if a reconfig changes its quorum address. A new host name counts as a change only if
+it resolves to other IP addresses. The reconfig does not wait for that lookup, so a leader that learns of the change
+only after the commit steps down without a successor. If a successor crashes during the handover, its followers keep
+dialling it for a few seconds, because an Apache successor may just be slow to open its quorum port.
+
 Sources: QuorumMaj.java, QuorumHierarchical.java and QuorumPeer.QuorumServer.
 """
 

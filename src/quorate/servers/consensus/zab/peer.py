@@ -371,7 +371,8 @@ class Peer:
     def _compare_configurations(self, sender: int, notification: Notification) -> None:
         """Adopt a newer configuration from a vote, or send ours to a member that lacks a reconfig.
 
-        A vote's configuration counts as committed (decision 43). Raises RemoteProtocolError if it is malformed.
+        A vote's configuration counts as committed (see ``configuration``). Raises RemoteProtocolError if it is
+        malformed.
         """
         replica, learner = self.replica, self.learner
         active, version = replica.active, version_of(notification.config)

@@ -9,7 +9,7 @@ from quorate.common.time_units import MILLISECOND, SECOND
 
 # Elections
 FINALIZE_WAIT: Final = 200 * MILLISECOND  # Apache's finalizeWait.
-"""The longest wait for a better vote after a quorum agrees (see decision 3)."""
+"""The longest wait for a better vote after a quorum agrees. It ends once all connected voters have voted."""
 RESEND_MIN: Final = 200 * MILLISECOND  # Apache's minNotificationInterval.
 RESEND_MAX: Final = 2 * SECOND  # With Apache's maxNotificationInterval, a lost vote can cost a minute.
 """The range of the interval at which a vote is sent again."""

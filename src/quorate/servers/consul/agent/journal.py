@@ -5,6 +5,9 @@ removal. All changes that arrive during a sync form the next commit. A line is w
 durable, so a crash can tear only the last line. When most of the file is obsolete, it is replaced atomically.
 
 After a failed write, as on a full disk, the file's end is unknown. Commits then fail until the file has been replaced.
+
+``state`` lists the keys of the registrations. ``token/<setting>`` has a token that was set over HTTP, ``link/secret``
+the secret that identifies the agent to the servers, and ``link/servers`` the cluster's ID and the servers' addresses.
 """
 
 import json

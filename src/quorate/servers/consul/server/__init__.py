@@ -1,4 +1,4 @@
-"""The parts that turn ``quorate consul agent -server`` processes into one cluster (decision 38).
+"""The parts that turn ``quorate consul agent -server`` processes into one cluster.
 
 ``multiplexer`` carries all traffic between servers on one port. ``discovery`` finds the other servers and polls their
 status. ``server_membership`` forms or joins a cluster, and keeps the durable ``state``. ``autopilot`` adds and removes

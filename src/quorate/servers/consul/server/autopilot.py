@@ -1,6 +1,9 @@
-"""Adds and removes servers, one at a time (decision 38).
+"""Adds and removes servers, one at a time.
 
 The store's Paxos log decides the member list. Each server keeps a copy, with which it finds the others after a restart.
+
+The leader removes a dead voter, but keeps at least three. It waits less long if the number of voters is even, because
+the dead voter then only enlarges the quorum.
 """
 
 import logging

@@ -1,7 +1,7 @@
 """Adaptive group commit for Produce: a busy broker delays small appends briefly, and runs them in one turn.
 
 The appends of one turn share a file write, a replication round and a consumer wake-up for each partition. The policy is
-that of Zab (``consensus.batching``, decision 32). It counts connections instead of requests, so that a single
+that of Zab (``consensus.batching``). It counts connections instead of requests, so that a single
 producer never waits, however many requests it pipelines. The appends of a connection keep their order.
 
 Waiting pays off only while the CPU limits the throughput. If the network is the limit, waiting halves the throughput of

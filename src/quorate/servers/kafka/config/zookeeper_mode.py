@@ -1,6 +1,6 @@
 """Translates the settings of a broker in ZooKeeper mode (Kafka 3 and older) into those of KRaft mode.
 
-Such a broker is a cluster of its own, and its own controller (decision 50). KRaft mode requires a controller
+Such a broker is a cluster of its own, and its own controller. KRaft mode requires a controller
 listener, so the settings name one, but ``node.kafka`` never opens it.
 """
 

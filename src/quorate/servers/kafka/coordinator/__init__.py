@@ -4,6 +4,11 @@ Each coordinator keeps its state in a compacted internal topic. A broker coordin
 the partitions that it leads. The state changes only when the record of the change is committed, so the next coordinator
 reads from the log whatever this one has reported to clients.
 
+Apache Kafka changes its state first, and needs versioned data structures to roll back after a failed write. Here
+nothing has to be undone, but checks must track the pending writes themselves. There are two exceptions. Group
+membership changes at once, because members can always rejoin. CompleteCommit and CompleteAbort also take effect before
+their record is written, because the committed Prepare state and the markers already determine the outcome.
+
 * ``service``: builds both coordinators for one broker.
 * ``group``, ``transaction``: the two coordinators.
 * ``find_coordinator``: FindCoordinator, which also creates the internal topics on first use.

@@ -1,8 +1,8 @@
 """Adaptive group commit for the coordinators' records, transaction markers, and the first batch of a transaction.
 
 These writes are spread over many partitions, so few of them share a batch. But all writes of one turn of the event loop
-share a replication round. A busy broker therefore delays them briefly, by the policy of ``consensus.batching``
-(decision 32). The policy counts clients instead of writes, so a single transaction never waits.
+share a replication round. A busy broker therefore delays them briefly, by the policy of ``consensus.batching``. The
+policy counts clients instead of writes, so a single transaction never waits.
 
 An action is delayed together with its checks, as if its request had arrived later.
 """

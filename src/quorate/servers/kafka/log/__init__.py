@@ -26,4 +26,16 @@ module                  purpose
 An append is one write, and a recent batch is located without a read. All other work runs in the background, in tasks
 that yield *steps* (see ``volume``). Records that are *set aside* are removed from their log, but kept on disk under
 another name.
+
+Where Kafka's formats leave a choice, Quorate makes these:
+
+- The active segment's indexes are written periodically, and completed by a clean shutdown. After a crash, the entries
+  after the recovery point are rebuilt. So are the leader epochs, from the batches alone, because their checkpoint may
+  name lost batches.
+- ``recovery-point-offset-checkpoint`` always names a segment's start, because Kafka reads the whole segment anyway.
+- A ``.snapshot`` has an entry for each of a producer's last five batches, oldest first. Kafka keeps only the last.
+- After a log is recreated or truncated, a checkpoint may be ahead of it. The checkpoint is corrected before any data is
+  written that it would describe wrongly.
+- ``quorate-topic-ids`` is a checkpoint of ``TOPIC PARTITION TOPIC-ID``, with the id in decimal. It shows whether a
+  missing log belonged to the current topic, or to an earlier one of the same name.
 """

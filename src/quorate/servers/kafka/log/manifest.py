@@ -2,7 +2,13 @@
 
 Kafka's formats cannot show that a segment is missing, shortened or replaced by an old copy, and its indexes and
 checkpoints have no checksums. The manifest adds the facts that reveal such damage, and it moves with the directory.
-docs/internals/formats.md describes the file.
+
+The file has a line with the CRC-32C of the rest (eight hex digits), and a line of JSON: ``version`` and the fields of
+``Manifest``. It is empty until the recovery point moves. Its values take precedence over the checkpoints. Its version
+also covers Quorate's other files in the directory.
+
+``quorate-epoch.deleted`` has ``i32`` the last batch's leader epoch, ``i64`` that epoch's start, ``i64`` the end of the
+last gap between offsets, and ``u32 CRC-32C``. It is written before a batch that changes these values.
 """
 
 import json

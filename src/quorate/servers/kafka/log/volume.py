@@ -7,6 +7,10 @@ exception ends only its task, unless that task is ``essential``.
 
 The appends of one iteration of the event loop are submitted together, as one write per log. All other operations must
 go through the volume too, so that they stay in order with the appends.
+
+Writes, truncations and renames share one queue. Syncs and removals run outside it, because they can take seconds for a
+large file, and must not delay an append. The exception is a checkpoint that the next writes would make wrong: it is
+rewritten and synced inside the queue.
 """
 
 from collections import OrderedDict, deque

@@ -1,8 +1,13 @@
-"""A broker's position in the history of the metadata log (decision 45).
+"""A broker's position in the history of the metadata log.
 
 A broker keeps its position in memory and in each log directory, and sends all these positions with each registration,
 heartbeat and request for metadata. A controller serves only a broker whose positions are all in the controller's own
 history.
+
+A position is ``u64 origin, u64 term, u64 entry`` of the Paxos log, ``i64 offset`` of the metadata, and the ``u32``
+epoch that Apache Kafka's quorum had reached at the import, or 0. The file ``quorate-metadata-position`` has one
+position and its ``u32 CRC-32``. It is overwritten in place, and synced before the metadata affects a log. Fetched
+metadata begins with the position that the broker reaches by applying it.
 """
 
 from struct import Struct

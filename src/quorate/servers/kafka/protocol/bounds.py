@@ -1,4 +1,4 @@
-"""The upper bound on offsets received from other brokers (decision 25).
+"""The upper bound on offsets received from other brokers.
 
 A log that accepted an offset near the maximum could not append any more records. The bound leaves half of all offsets
 free. The bound grows with the wall clock, so a log can continue even after a faulty peer has pushed it to the bound.

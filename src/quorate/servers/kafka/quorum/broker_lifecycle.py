@@ -3,6 +3,21 @@
 A heartbeat is sent when something has changed, and otherwise every ``broker.heartbeat.interval.ms``. So a broker serves
 as soon as its image contains its own registration, and it stops as soon as other brokers have taken over its
 leaderships.
+
+Quorate adds tagged fields to Kafka's messages, from tag 100. ``kafka.protocol.schemas`` has their tags and types.
+
+- ``metadata_positions`` are the broker's positions (``metadata.position``), in registrations, heartbeats and fetches of
+  metadata. If one conflicts with the controller's, the response has INCONSISTENT_CLUSTER_ID, and both positions in
+  ``conflict``.
+- ``replaced_broker_epoch`` is the epoch of the registration that the broker expects to replace. If the current one has
+  another epoch, the response has that epoch and STALE_BROKER_EPOCH.
+- ``unverified_topics`` are the topic ids of a broker's logs, if it has logs but no position. One known id shows that
+  they belong to this cluster.
+- ``min_leader_epoch`` is the lowest leader epoch for the partitions of a rejoined broker.
+- ``wall_time_ms`` and ``cluster_time_ms`` are the broker's and the cluster's time (``controller.cluster_clock``).
+  ``metadata_offset`` is the controller's offset.
+- In a partition's records, ``accepted_epoch`` is the leader epoch for which a loss was accepted, and ``possible_loss``
+  says whether records may be lost. In a change, -1 means no change.
 """
 
 from collections.abc import Callable, Mapping, Sequence

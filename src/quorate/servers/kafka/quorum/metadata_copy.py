@@ -1,4 +1,4 @@
-"""The copy of the metadata on a node that is only a broker, from which a controller can be restored (decision 51).
+"""The copy of the metadata on a node that is only a broker, from which a controller can be restored.
 
 It is one file in ``__cluster_metadata-0``, which Apache Kafka ignores. Each frame is ``u32 length, u32 CRC-32`` and
 that many bytes, of which the first is its kind:
@@ -9,6 +9,10 @@ that many bytes, of which the first is its kind:
 
 Each process replaces the file atomically, and then appends to it. A reader stops at the first damaged frame, so it gets
 a state that the log once had.
+
+The broker syncs each change before it applies it, and writes only after the controllers have accepted its registration.
+Controllers with another history refuse the broker, so their metadata never replaces the copy. The broker does not serve
+from the file.
 """
 
 from collections.abc import Callable, Iterator

@@ -7,6 +7,11 @@ itself. So it must keep at least half of the voters, or one node with an old fil
 
 *Dynamic quorum* (KIP-853). The leader adds each controller that announces ``controller.quorum.auto.join.enable``. The
 quorum is dynamic when no connected voter announces a list.
+
+Apache Kafka lets each node use its own list at once, which can give two disjoint majorities.
+
+A controller with a new address may have moved, or may be a copy of one that still runs. If its file has none of the
+voters' addresses that its log stores, it assumes that it is a copy, and does not connect to those addresses.
 """
 
 from collections.abc import Collection, Iterable, Mapping

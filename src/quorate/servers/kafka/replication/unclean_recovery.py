@@ -14,6 +14,16 @@ election by the operator accepts the loss.
 
 A *rejoined* log was written under a history of the metadata that the operator has given up. That history may have used
 the same leader epochs for other records. So such a log leads only if no other kind has records, and it never follows.
+
+The acceptance of a loss is stored in the metadata, and is valid for one leader epoch. It carries over to the next epoch
+only if the leader itself names a successor. Empty batches then take the place of the lost offsets. To prove that a
+follower has every committed record, a leader would have to consult the controller before it commits a record without a
+replica, which would put the controller on the write path.
+
+These states travel in Kafka's own fields. A damaged replica sends AlterPartition with ``leader_recovery_state`` 2, and
+a ``new_isr`` that is empty or names its successor. Its repair begins with a Fetch whose log start offset is -1. If its
+oldest segments are gone, that field has the base offset of the first remaining one instead. A rejoined log sends
+``-3 - epoch`` as its last fetched epoch, and a leader that is serving responds with INCONSISTENT_CLUSTER_ID.
 """
 
 from quorate.servers.kafka.metadata.partition_state import PartitionState

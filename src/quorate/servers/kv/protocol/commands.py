@@ -14,6 +14,17 @@ drops the intent. A TIDY deletes the outcomes of transactions whose deadline is 
 A CHANGE_ROWS changes the registry's rows (``rows``). STAGE commands build a second state of the store without changing
 the current one, and a RESTORE makes that second state current (``kv.store.staging``).
 
+The bodies of two-phase commit and of a restore are::
+
+    PREPARE  u16 length of the id, u64 deadline, u8 at_once, id, the body of a COMMIT
+    FINISH   u16 length of the id, u8 commit, u64 deadline, id
+    TIDY     u64 before, the prefix of the ids
+    STAGE    u64 session, u64 revision, and for each record: u32 length, record
+    RESTORE  u64 session, u64 number of stages, and for each row to delete afterwards: u32 length, name
+
+Times are Unix milliseconds. A prepared commit has no reads, and each of its writes is a DELETE, or a PUT without a
+lease, because a lease can expire at any time.
+
 Each kind of body has an encoder, ``..._body``, and a decoder, ``..._of``. The decoder raises RemoteProtocolError or
 struct.error unless the body is exactly one well-formed body of that kind. ``validation`` checks the limits once, when a
 command arrives, and ``kv.store.state_machine`` executes the command.

@@ -4,6 +4,9 @@ If the cluster has a key, a member's response to HELLO contains a random challen
 HMAC-SHA256 (RFC 2104) of the challenge. The coordinators' key is derived from the cluster key by a one-way function, so
 a host that has only the coordinators' key cannot impersonate a member.
 
+The coordinators' key is the text ``coordinators:``, followed by the hex HMAC-SHA256 of the text ``decides`` under the
+cluster key.
+
 The response to a client on the same machine also names the file of the cluster key. A coordinator that runs as the
 member's user can read that file, and needs no key of its own. Tor's controllers authenticate in the same way
 (control-spec, SAFECOOKIE).

@@ -2,7 +2,7 @@
 
 The decision log (``transactions.kv_log``) writes them::
 
-    quorate/txn/<space>/d/<gtid>    the decision record, JSON (docs/internals/formats.md)
+    quorate/txn/<space>/d/<gtid>    the decision record, JSON (``transactions.protocol.records``)
     quorate/txn/<space>/f/<gtid>    the record once it is settled, so that recovery need not list it
     quorate/txn/<space>/horizon     Unix time; a transaction with an earlier deadline can no longer be decided
     quorate/txn/<space>/r/<participant>/<name>    a participant's register; its version is that of the key

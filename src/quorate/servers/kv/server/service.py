@@ -5,6 +5,9 @@ It implements ``consensus.state_machine.StateMachine``.
 Writes that arrive in one batch of events are proposed as one log entry, and their responses are sent when that entry is
 applied. The reads of a batch share one read-index request, which asks the Paxos group how much of the log must be
 applied first. Only the leader accepts writes. Any member serves reads and watches.
+
+A member needs a command's fields three times: on arrival, to validate the entry, and to apply it. It therefore decodes
+the command once, and caches the result until the entry is applied. The bytes stay as the client sent them.
 """
 
 import logging

@@ -33,7 +33,7 @@ def renew(machine: KvStateMachine, wall_ms: int) -> None:
     """Advance all counters, so that no number that a client saw in the old cluster is reused with another meaning.
 
     This covers versions, revisions, lease ids and lock indexes. Sessions and leases end as if they had expired, and the
-    history before the backup is compacted (decision 22).
+    history before the backup is compacted.
     """
     machine.apply(commands.pack_command(commands.CLOSE_SESSIONS, commands.numbers_body(list(machine.sessions))))
     machine.apply(commands.pack_command(commands.REVOKE_LEASES, commands.numbers_body(list(machine.leases))))

@@ -2,7 +2,7 @@
 
 A heartbeat is an entry in the log, so every member knows every deadline, and a new leader need not restart the TTLs.
 The leader writes an expiry on the condition that no further heartbeat reaches the log first. An acknowledged heartbeat
-is therefore valid for a whole TTL (decision 48).
+is therefore valid for a whole TTL.
 
 An agent runs and expires the checks of its node. This module expires only each agent's ``serfHealth`` check, and the
 TTL checks on nodes without an agent.

@@ -20,6 +20,14 @@ A record's row is written with each change of its checks, so its revision stands
 
 No row has a name that begins with "on" or "healthy". Such names are used only as parents, so deleting one deletes the
 rows that depend on a node or a check.
+
+A row's data is JSON, and the parts of its name are percent-encoded. Nodes and instances have the version ``"v":1``. A
+Eureka or Curator instance belongs to a node that is named after its address, and that node has a row only while it has
+checks. An agent's node stores the agent's identity and epoch in ``extra.agent``. Each batch of the agent's writes
+expects that row to be unchanged, so a delayed batch from before a restart or a failure is rejected.
+
+If a write depends on an ID being unused, its command must require that row to be absent. The catalog's lookup indexes
+cannot ensure this, because they are not validated when the command is applied.
 """
 
 from collections.abc import Callable

@@ -1,6 +1,13 @@
 """A sentinel's Paxos state for one strict master.
 
-The state is saved in the ``sentinel agreement`` line of the configuration file (see docs/internals/formats.md).
+The state is saved in the ``sentinel agreement`` line of the configuration file, as the Base64 of::
+
+    u8 format (1), 40 bytes myid, u64 group, token, promised, accepted, u32 length; snapshot; later entries; u32 CRC-32
+
+A later format must keep the CRC-32 at the end. A *snapshot* is ``u64 index, u64 version``, the ``u32`` lengths of the
+members and of the value, the members and the value. A member has the lines ``id=<myid>`` and ``token=<16 hex digits>``,
+and its number is the token modulo 65535, plus 1. A command has no effect unless its expected version is the current
+one.
 """
 
 import struct

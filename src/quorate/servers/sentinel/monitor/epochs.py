@@ -1,4 +1,4 @@
-"""The upper bound on epochs received from other sentinels (decision 25).
+"""The upper bound on epochs received from other sentinels.
 
 Epochs only grow, and every sentinel saves the highest one. A fixed limit would leave no room for an election after an
 epoch at the limit. The bound therefore follows the clock, and grows faster than legitimate epochs do.

@@ -1,4 +1,4 @@
-"""Records in a file which member list was in use when this member last served (decision 43).
+"""Records in a file which member list was in use when this member last served.
 
     "QUORLIST", u32 CRC-32 of the rest, u64 current epoch, the text of the configuration (none for a standalone server)
 

@@ -1,4 +1,4 @@
-"""Copies a member's history before it is replaced by one that may lack acknowledged transactions (decision 51).
+"""Copies a member's history before it is replaced by one that may lack acknowledged transactions.
 
 The copy has the newest snapshot and the logs after it, in ``dataDir/set-aside-<last zxid>/version-2``. Autopurge does
 not touch it, and ``quorate restore`` reads it. The originals are unchanged until the copy is durable. The copy gets its

@@ -6,9 +6,16 @@ Apache's formats cannot reveal three kinds of loss: the end of the log, the end 
 
     u64 accepted epoch, u64 current epoch, u8 incomplete, u64 zxid of the newest snapshot received from a leader,
     then u64 for each of the newest epochs: its last logged zxid,
-    then, for read-only mode only, u64 with the highest bit set: a zxid that is known to be committed
+    then, in read-only mode or under an Apache leader, u64 with the highest bit set: a zxid that is known to be
+    committed
 
 The file is in ``dataDir``, outside ``version-2``, so it also reveals that ``version-2`` was emptied or replaced.
+
+A member whose history ends before the recorded position abstains from elections until a leader has repaired it. Once it
+has the votes of all other voters, it votes for the candidate with the most recent history. But if the abstaining
+members form a quorum, they may have had the only copies of a write. The candidate's log must then reach the recorded
+position. A member skips that check if its ``version-2`` was emptied, so that an operator can empty all of them. A
+member with a gap in the middle of its history refuses to start.
 """
 
 import logging

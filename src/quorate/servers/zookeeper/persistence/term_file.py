@@ -1,4 +1,4 @@
-"""The file in which a server keeps the terms of its log (decision 45).
+"""The file in which a server keeps the terms of its log.
 
     "QUORTERM", u32 CRC-32 of the terms followed by the end, u64 end, terms (see ``consensus.terms``)
 

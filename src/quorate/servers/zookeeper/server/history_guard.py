@@ -1,4 +1,4 @@
-"""Detects members whose logs have diverged, and prevents their histories from being merged (decision 45).
+"""Detects members whose logs have diverged, and prevents their histories from being merged.
 
 Zxids alone cannot reveal this, because members that lose their disks can use an epoch again. So a history is a list of
 *terms* with random ids. A term is the part of the log that one leader wrote (see ``consensus.terms``). In ZooKeeper,
@@ -8,6 +8,8 @@ inherited, so it also covers the zxids of older epochs that the leader discarded
 Members send their histories as *trailers*: extra bytes at the end of votes and of LEADERINFO. Apache reads only the
 fields before a trailer (FastLeaderElection.WorkerReceiver, Learner.registerWithLeader). If a leader sends no trailer,
 its learners forget their terms. Their history is then unknown, and an unknown history conflicts with no other.
+
+A trailer is ``QUORTERM``, the committed zxid, and the terms (``consensus.terms``).
 
 A standalone server's history is a single term without voters, and all of it is committed. Such a server may meet an
 ensemble that began without it. Only the operator knows whether the server is being expanded into an ensemble, or the

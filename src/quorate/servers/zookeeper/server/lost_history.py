@@ -1,4 +1,4 @@
-"""The checks and the remedies for a member whose directories lack a part of its history (decision 51)."""
+"""The checks and the remedies for a member whose directories lack a part of its history."""
 
 import os
 from shlex import quote

@@ -3,7 +3,15 @@
 The member serves only transactions that are known to be committed, so no client sees a write that a later leader
 discards, and the uncommitted tail can still be truncated. After a restart, the tree holds only the snapshot. The
 superblock then tells how much of the log was committed. A snapshot is fuzzy, so it is served only together with the
-transactions that were applied while it was written (decision 44).
+transactions that were applied while it was written.
+
+The zxid in the snapshot's digest identifies the last of those transactions. Without a digest, the member uses the
+highest zxid of any znode. It does not enter the mode if its log lacks those transactions, if it knows that it has lost
+a part of its history, or if it has adopted a leader's snapshot and has not served clients since.
+
+A restart makes a member forget that it has just adopted a snapshot. That snapshot may include a deletion or an ACL
+change that is newer than the highest zxid of any znode. If an Apache server wrote it, it may also include an
+uncommitted write.
 """
 
 from logging import getLogger

@@ -70,7 +70,7 @@ _DATA_CHANGED: Final = int(Event.DATA_CHANGED)
 _CHILDREN_CHANGED: Final = int(Event.CHILDREN_CHANGED)
 
 _ORIGIN: Final = 1_577_836_800 * SECOND
-"""2020-01-01, as the time since 1970. Peers accept epochs up to the seconds since 2007 (decision 25)."""
+"""2020-01-01, as the time since 1970. Peers accept epochs up to the seconds since 2007 (``zab.validation``)."""
 VERSIONS_SKIPPED: Final = 1 << 24
 """The least amount by which a restore advances versions.
 
@@ -448,7 +448,7 @@ class DataTree:
         self.sessions.pop(session, None)
 
     def renew(self, epoch: int) -> None:
-        """Prepare a restored tree for a new ensemble, so that no number that clients have seen is reused (decision 22).
+        """Prepare a restored tree for a new ensemble, so that no number that clients have seen is reused.
 
         All sessions end, and their ephemerals are deleted. Zxids continue in ``epoch``, and versions continue
         far above any that the old ensemble can have reached.

@@ -1,4 +1,4 @@
-"""Kafka as a participant. An open Kafka transaction is the prepared branch (decision 41).
+"""Kafka as a participant. An open Kafka transaction is the prepared branch.
 
 ``participant``
     The branch's life cycle: prepare, commit, publishing again after Kafka's timeout, and recovery.

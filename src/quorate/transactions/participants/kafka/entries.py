@@ -2,9 +2,20 @@
 
 Kafka has no place for the name of a transaction, and forgets an outcome when its id is used again. So each id has an
 *entry*, which names the branch that is using the id, and holds what is needed to finish that branch. The entry is
-stored in a register of the log (``protocol.decision_log``). docs/internals/formats.md describes its JSON format.
+stored in a register of the log (``protocol.decision_log``).
 
 All changes are compare-and-set. So each producer epoch is used by only one attempt of one branch.
+
+An entry is a JSON object with these fields::
+
+    v, gtid, at  the version, the id's latest transaction, and the time of the write
+    status       open (also after an ordinary commit), republishing, committed, aborted, lost or unknown
+    producer     [transactional id, producer id, epoch, timeout in ms]. After the branch has finished, it has the next
+                 unused epoch, or is null if a new transactional id is needed
+    events       each [topic, partition, timestamp, key, value, [[name, value], ...]], with bytes in Base64; or null
+    offsets      each [[group, generation, member, instance], topic, partition, offset, leader epoch, metadata]
+    attempt      the number of Kafka transactions that the branch has needed since its vote, starting at 1
+    position     [topic, partition, offset] of this attempt's first record, from the second attempt on
 """
 
 import json

@@ -4,13 +4,22 @@ The decision log has an *entry* for each transactional id, which names the branc
 Kafka aborts a branch after the decision to commit, the events are published again from the entry, unless they were too
 large to keep there.
 
-Safety rests on these rules (decision 41 in docs/internals/decisions):
+Safety rests on these rules:
 
 - A branch is written to its entry before anything is sent to Kafka, so recovery can name every open transaction.
 - An entry is reused only after its branch has ended as decided, or the decision record notes that it has not.
 - InitProducerId is sent only for a new id. Every other request names an epoch, so a late one is harmless.
 - Events are published again only when it is certain that Kafka has aborted them. The new attempt is committed only when
   the entry says that the attempt is complete. An error from EndTxn does not prove an abort.
+
+An abort is certain if Kafka's coordinator reports it with an epoch exactly one above the branch's, or if the partition
+lists the transaction as aborted. The first new attempt takes a new transactional id, because a broker may have lost the
+abort marker. A commit with the old id would then publish the aborted events too.
+
+After Kafka has aborted a branch, a new consumer starts from the old offsets, and would process the same records again.
+Its transactions therefore vote no while that branch is unfinished. If the decision was to commit, the branch's offsets
+are committed in a new Kafka transaction. The consumer's next transaction then votes no as well, so that the consumer
+goes back to the committed offsets.
 """
 
 import os

@@ -49,7 +49,7 @@ class Instances:
             register_lease(self._nodes[0], id)
         for client in self._clients:
             client.start()
-        # A registration is acknowledged before the peers and the catalog have it (decision 57), as in Eureka.
+        # A registration is acknowledged before the peers and the catalog have it, as in Eureka.
         wait_until(self._are_replicated, TIMEOUT_S, "all servers know the instances")
         return self
 

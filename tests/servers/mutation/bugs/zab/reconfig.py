@@ -1,4 +1,4 @@
-"""Planted bugs in dynamic reconfiguration: the rules of decision 43, and the order of the file writes."""
+"""Planted bugs in dynamic reconfiguration: the rules in ``zab.configuration``, and the order of the file writes."""
 
 from collections.abc import Callable, Collection
 from functools import partial

@@ -1,4 +1,4 @@
-"""A host beside members that have lost or rolled back their disks (decision 45)."""
+"""A host beside members that have lost or rolled back their disks."""
 
 import pytest
 from tests.servers.unit.consensus.paxos.harness import NEW, NOOP, OLD, Node, commands, members, only

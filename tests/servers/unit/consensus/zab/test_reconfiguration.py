@@ -1,4 +1,4 @@
-"""The rules of decision 43, each on one core."""
+"""The rules in ``zab.configuration``, each on one core."""
 
 from dataclasses import replace
 

@@ -1,6 +1,6 @@
 """Stores the tokens, roles and policies that are created over HTTP.
 
-As in Consul, the replicated state holds the secrets in plain text (decision 48).
+As in Consul, the replicated state holds the secrets in plain text.
 
 The static token of the servers' configuration is listed too, but cannot be changed.
 """

@@ -3,6 +3,19 @@
 The two directions use two TCP connections, each sentinel's link to the other, which break independently. The core needs
 messages in order and without gaps, and both ends must notice a loss. So each end names the session with a random nonce,
 and takes a new one after any fault. A session is open once a packet carries the receiver's current nonce.
+
+A packet is::
+
+    u64 group, u64 token, u8 flags, u64 own nonce, u64 receiver's nonce, u64 count, u16 length; note; at most one item
+
+Group and token are 0 outside a group. ``count`` is the number of items in the session, including this one. An item is
+one of ``paxos.wire``, except that a SnapshotRequest has no body, and a SnapshotChunk is a whole snapshot.
+
+The leader's note is ``possible`` if a failover is possible. Otherwise it has the cause, a space and the reason. Any
+other voter sends a note of that form if it cannot take part in a failover. If it can, but considers some members of the
+in-sync set down, its note is ``down``, a space, and two lists with ``;`` between them. The first has the members that
+this voter considers down, and the second those that, to its knowledge, a quorum considers down. Both lists have the
+first 16 characters of each run id, separated by commas.
 """
 
 from struct import Struct

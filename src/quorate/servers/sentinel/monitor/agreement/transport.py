@@ -1,8 +1,8 @@
 """The agreements of all strict masters, and their transport over the links to the other sentinels.
 
 ``SENTINEL PAXOS id name packet [name packet ...]`` carries the packets of all masters for one sentinel. Heartbeats are
-sent at the same instants, so idle masters share one command. The reply has one digit per packet
-(docs/internals/formats.md).
+sent at the same instants, so idle masters share one command. The reply has one digit per packet: 0 accepted, 1 unknown
+master, 2 not in strict mode, 3 invalid. ``channel`` describes a packet.
 """
 
 from collections.abc import Iterable

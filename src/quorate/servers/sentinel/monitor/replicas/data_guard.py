@@ -1,4 +1,4 @@
-"""The evidence about which server has the master's data, and the rules that use it (decision 49).
+"""The evidence about which server has the master's data, and the rules that use it.
 
 A server that is pointed at a master loses everything that this master does not have. By default, the evidence only
 selects among the ways to recover, so a sentinel acts wherever Redis Sentinel does. With ``protect-data``, it refuses:

@@ -4,6 +4,9 @@ With Redis Sentinel, a stalled replica keeps its link, and the master buffers it
 replicas' ``client-output-buffer-limit``. Strict mode must close that link, which discards this buffer and those of the
 sockets. So the leader lets the backlog grow within the same two limits. The configured size is kept on the server,
 beside the epoch, so that any leader can restore it.
+
+While the backlog is enlarged, the setting with the epoch has the suffix ``.CONFIGURED.ACTUAL``, with both sizes in
+bytes. Keeping the link open instead would block a failover for the whole stall.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,8 @@
-"""The value that the sentinels of a strict master agree on (``agreed`` in lab/spec/InSyncSet.tla)."""
+"""The value that the sentinels of a strict master agree on (``agreed`` in lab/spec/InSyncSet.tla).
+
+It is stored as the JSON ``[epoch, master, [replica, ...], floor]``, in which each server is an array of the fields of
+``SetMember``, and each position is ``[offset, replication id]``.
+"""
 
 import json
 from collections.abc import Iterable
