@@ -1,6 +1,16 @@
-"""Checks the rules of docs/internals/conventions.md that other tools cannot express. ``make lint`` runs it.
+"""Checks the conventions that other tools cannot express. ``make lint`` runs it.
 
 Usage: conventions.py [PATH ...]. With paths, only the problems in those files and folders are printed.
+
+- A folder has at most 25 modules, except for ``cli/commands``.
+- Two public classes in one package have different names, except for blocking and asyncio variants.
+- An ``Args:`` section names only parameters that exist. In the API reference, a function with three or more parameters
+  describes each of them, or refers to its asyncio variant.
+- A regular expression has no possessive quantifier on a group, which Python before 3.11.5 matches wrongly.
+- Only ``common/time_units.py`` defines time units, and no constant has a unit such as ``_MS`` in its name.
+- A core does not read the clock, and imports only the types ``Random`` and ``UUID`` from ``random`` and ``uuid``.
+- Only ``runtime/process/syscalls.py`` and a few modules of the search use calls that macOS lacks.
+- No file tells the user to install Quorate by its name, which on PyPI belongs to another project.
 """
 
 import ast

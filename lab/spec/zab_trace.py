@@ -15,6 +15,11 @@ A trace is a list of steps in time order. Its file starts with the line ``{"vote
 - ``applied``: It has applied all entries up to the zxid.
 
 Writes are recorded only once they are durable, so an early acknowledgement makes the trace invalid.
+
+An accepted trace shows that this run took only steps that the specification allows. It shows nothing about other runs,
+liveness, observers, payloads, or state that is not on disk yet. Messages are not recorded, so a false acknowledgement
+is detected only at the first step that relies on it. Runs with ``wipe``, ``bit_flip`` or ``reconfig`` are not
+validated.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""File damage for the corruption matrix (corruption-matrix.md): the operations that a test applies to
+"""File damage for the corruption matrix: the operations that a test applies to
 a stopped node.
 
 Each operation asserts that it changed something, so that a cell cannot pass because it missed its target.

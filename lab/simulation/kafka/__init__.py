@@ -12,4 +12,9 @@
     Kafka's own faults, such as wiped disks, rolling restarts, reassignments and forged fetches;
 ``run``
     the phases of a run, checked by the rules of Jepsen's Kafka checker (``lab.checkers.kafka``).
+
+All member faults apply. ``bit_rot`` also damages the files of a stopped broker, and ``lagging`` slows the followers
+until the ISR may shrink to the leader. When the faults stop, every replica must rejoin the ISR, and every producer must
+succeed. No acknowledged record may be lost, no record of an idempotent producer may be duplicated, and all clients must
+see the same order. Records expire only in some runs without clock faults.
 """

@@ -1,8 +1,12 @@
 """Delete statements and conditions of the code that keeps a safety promise, and list those that no test notices.
 
 The tests run once to show which of them reach each mutant. Each mutant then runs against those tests, the cheapest
-first. All of this uses an instrumented copy of the package. docs/internals/verification/mutation-testing.md has the
-method.
+first. All of this uses an instrumented copy of the package. For each survivor, add a test of its rule, or delete the
+redundant code. Check the survivors again with --keep-trace --only build/mutants/survivors.txt.
+
+A mutant can survive although the tests would notice a real deletion. Its tests get only the time of --budget. A
+replaced condition is still evaluated, so its side effects remain. A mutant is not active while the test's own process
+imports modules, or in a server that a test starts with its own environment.
 """
 
 import argparse

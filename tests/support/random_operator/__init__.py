@@ -1,4 +1,4 @@
-"""The random operator (docs/internals/verification/operator-matrix.md).
+"""The random operator: a state machine that combines an operator's mistakes, and then repairs the cluster.
 
 ::
 
@@ -11,4 +11,16 @@
     deployment  the base of the operators of whole deployments: datacenter and up_folder
     system      processes, ports and slow links
     servers     the base of the drivers: store, kafka, zookeeper and consul
+
+It stops, wipes, unmounts, restores, copies and reconfigures members, with writes in between. After each step:
+
+- Every acknowledged write is in a file on some volume.
+- No member says that such a write does not exist, or serves a write that was sent to a copied cluster.
+- A majority with intact disks serves without an operator (``liveness``).
+- If ``quorate status`` is green, every member serves all acknowledged writes.
+- ``repair`` makes the status green, with the commands that the error messages quote.
+
+The sequences of Kafka and ZooKeeper are also replayed on Apache's servers. The test fails if those keep a write that
+ours lose, or recover by themselves where ours need a command. The exception is a quorum that lacks committed entries:
+Apache's servers may discard them, whereas our member that has them stops.
 """

@@ -8,8 +8,8 @@ records on its in-sync replicas, which can be fewer. So its proof needs a replic
 Kafka does not flush records either. So a replica that has crashed counts only once no absent one can have more.
 
 The first rule has one exemption. A restored member and one that is behind can form a quorum before an intact member
-returns. If that late member has committed entries that they lack, it stops, and only the others must serve. See "A late
-member may stop" in docs/internals/verification/operator-matrix.md.
+returns. If that late member has committed entries that they lack, it stops, and only the others must serve. It must not
+stop a majority that serves, and could join only by discarding entries that may be acknowledged writes.
 """
 
 from collections.abc import Collection

@@ -1,7 +1,7 @@
 """The operator's steps, the invariants after each of them, and the repair by following the messages.
 
 A sequence is text, such as ``kill 3; write; wipe 1; start 1; repair``. The exemptions from the invariants are those of
-"What no design can detect" in docs/internals/verification/operator-matrix.md, and are marked with "Exemption" below.
+docs/internals/storage.md#what-cannot-be-detected, and are marked with "Exemption" below.
 """
 
 import re

@@ -1,9 +1,12 @@
-"""The procedure for one cell of the corruption matrix (corruption-matrix.md), for any replicated
-service.
+"""The procedure for one cell of the corruption matrix, for any replicated service.
 
 Each service prepares the folders of three stopped replicas once. The last acknowledged writes are only on ``DAMAGED``
 and ``ABSENT``, because ``LAGGING`` was stopped before them. A cell damages a copy of the first folder and starts that
 replica first. Then it starts the lagging replica, so that the two could form a quorum, and the third one last.
+
+Every replica must then have every acknowledged write. A damaged replica either refuses to start, is repaired by the
+leader, or is not affected. For damage that cannot be detected (docs/internals/storage.md#what-cannot-be-detected), the
+third replica starts before the lagging one.
 """
 
 import contextlib

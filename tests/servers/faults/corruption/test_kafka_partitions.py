@@ -1,5 +1,4 @@
-"""The corruption matrix for the files of Kafka's partitions (docs/internals/verification/corruption-matrix.md), with
-confluent-kafka.
+"""The corruption matrix for the files of Kafka's partitions, with confluent-kafka.
 
 Each cell is one partition, so that one cluster runs all cells at once. Broker 1 is damaged, broker 2 was stopped before
 the last writes, and broker 3 has everything. They start in this order.

@@ -1,4 +1,4 @@
-"""The long-life workload of the transaction coordinator: PostgreSQL, MariaDB, and all three kinds of decision log."""
+"""The long-life workload of the transaction coordinator: PostgreSQL, MariaDB, and both kinds of decision log."""
 
 import json
 import subprocess

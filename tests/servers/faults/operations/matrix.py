@@ -1,4 +1,4 @@
-"""The operator matrix (operator-matrix.md): mistakes with the volumes of three real replicas.
+"""The operator matrix: mistakes with the volumes of three real replicas.
 
 In every row, the cluster serves all acknowledged writes, or it refuses with a message and a documented command recovers
 them. Which of the two happens can depend on the order in which the processes get to run, so most rows accept both.

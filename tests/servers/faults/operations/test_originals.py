@@ -1,4 +1,4 @@
-"""The rows of the operator matrix in which Quorate stops or waits, on the originals (operator-matrix.md).
+"""The rows of the operator matrix in which Quorate stops or waits, on the originals.
 
 With ``--log-cli-level=INFO``, each row shows what each member serves, and what its files have.
 """

@@ -1,4 +1,4 @@
-"""The random operator with real processes (docs/internals/verification/operator-matrix.md).
+"""The random operator with real processes (tests/support/random_operator).
 
 To repeat a failure, add the sequence from its note to ``SEQUENCES``.
 """

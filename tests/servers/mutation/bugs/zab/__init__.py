@@ -1,7 +1,7 @@
 """Planted bugs in a ZooKeeper ensemble.
 
 Most resemble real bugs of ZooKeeper or another system, or bugs that the literature warns of.
-docs/internals/verification/planted-bugs.md lists the undetected ones. ZK-n is the Apache issue ZOOKEEPER-n.
+docs/internals/verification.md lists the undetected ones. ZK-n is the Apache issue ZOOKEEPER-n.
 """
 
 from typing import Final
