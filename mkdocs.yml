@@ -20,8 +20,6 @@ validation:
   unrecognized_links: warn
   anchors: warn
 
-not_in_nav: /internals/decisions/0*.md
-
 markdown_extensions:
   - pymdownx.highlight
   - pymdownx.superfences
@@ -143,22 +141,8 @@ nav:
       - internals/services.md
       - internals/libraries.md
       - internals/search.md
-      - internals/formats.md
-      - internals/safeguards.md
-      - Decisions: internals/decisions/index.md
-      - Verification:
-          - Overview: internals/verification.md
-          - internals/verification/simulator.md
-          - internals/verification/checkers.md
-          - internals/verification/model-checking.md
-          - internals/verification/real-processes.md
-          - internals/verification/corruption-matrix.md
-          - internals/verification/operator-matrix.md
-          - internals/verification/planted-bugs.md
-          - internals/verification/mutation-testing.md
-          - internals/verification/bugs-found.md
-          - internals/verification/public-projects.md
-          - internals/verification/transaction-statements.md
+      - internals/verification.md
+      - internals/verification/public-projects.md
       - Benchmarks:
           - Overview: internals/benchmarks.md
           - internals/benchmarks/zookeeper.md
@@ -173,8 +157,6 @@ nav:
           - internals/benchmarks/up.md
           - internals/benchmarks/explore.md
           - internals/benchmarks/simulation.md
-      - internals/dependencies.md
       - Contributing: repository/CONTRIBUTING.md
       - internals/extending.md
       - internals/development.md
-      - internals/conventions.md

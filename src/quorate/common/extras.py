@@ -2,7 +2,7 @@
 
 The base package requires nothing. Each feature needs one *group* of packages, and an extra consists of groups. An error
 suggests only the missing group, so that pip does not replace a project's clients. The pip command in the error names
-the packages themselves, because this distribution is not on PyPI. docs/internals/dependencies.md gives the reason for
+the packages themselves, because this distribution is not on PyPI. requirements/README.md gives the reason for
 each package.
 """
 

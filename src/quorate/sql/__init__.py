@@ -1,7 +1,7 @@
 """Runs SQL on the application's own connection, for the outbox, optimistic locking and two-phase commit.
 
 Each driver has one module, which never alters the connection. It uses only the driver's public API, with the exceptions
-that docs/internals/dependencies.md lists. The driver is recognized by the names of the connection's classes, so only a
+that docs/internals/development.md lists. The driver is recognized by the names of the connection's classes, so only a
 driver that the application already uses is imported.
 
 ``adapter``

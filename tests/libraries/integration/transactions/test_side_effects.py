@@ -1,7 +1,7 @@
 """Tests of branches with effects other than local row writes.
 
 An abort must undo these effects, and locks must be held until the other branches have committed. Every row of the
-tables in docs/internals/verification/transaction-statements.md is also checked here.
+tables in statements.md is also checked here.
 """
 
 import contextlib
@@ -23,7 +23,7 @@ from quorate.transactions import AbortedError, MariaDB, Vote
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.sync import Coordinator, Transaction
 
-LIMITS = Path(__file__).parents[4] / "docs/internals/verification/transaction-statements.md"
+LIMITS = Path(__file__).with_name("statements.md")
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 ENTRY = "insert into ledger values ('x', 1)"

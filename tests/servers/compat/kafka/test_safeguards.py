@@ -1,6 +1,6 @@
 """A test cluster responds as Apache Kafka does wherever a production broker has a safeguard.
 
-Each scenario is a row of docs/internals/safeguards.md. It runs on all three, and only the last may differ.
+Each scenario is a row of ../safeguards.md. It runs on all three, and only the last may differ.
 """
 
 import time

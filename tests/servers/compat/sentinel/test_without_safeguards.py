@@ -1,4 +1,4 @@
-"""A failover in a test cluster loses the writes that it loses with redis-sentinel (docs/internals/safeguards.md)."""
+"""A failover in a test cluster loses the writes that it loses with redis-sentinel (../safeguards.md)."""
 
 from collections.abc import Callable
 from pathlib import Path

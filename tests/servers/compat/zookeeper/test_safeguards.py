@@ -1,4 +1,4 @@
-"""A test cluster lists znodes in Apache's order, and production sorts them (docs/internals/safeguards.md)."""
+"""A test cluster lists znodes in Apache's order, and production sorts them (../safeguards.md)."""
 
 import re
 from pathlib import Path

@@ -167,7 +167,7 @@ class EurekaConfig(NamedTuple):
     eviction_interval: float = 60.0
     """The seconds between two rounds of eviction."""
     safeguards: bool = True
-    """False if lists are cached, as in Eureka (docs/internals/safeguards.md)."""
+    """False if lists are cached, as in Eureka (tests/servers/compat/safeguards.md)."""
 
 
 class AgentConfig(NamedTuple):

@@ -11,7 +11,7 @@ from quorate.servers.kafka.config.security import SecurityConfig
 
 PLAINTEXT = "PLAINTEXT"
 SAFEGUARDS = "quorate.safeguards"
-"""Setting this to ``false`` turns off the client protections that Kafka lacks (docs/internals/safeguards.md)."""
+"""Setting this to ``false`` turns off the client protections that Kafka lacks (tests/servers/compat/safeguards.md)."""
 ZOOKEEPER_ERRORS = "quorate.zookeeper.errors"
 """With ``true``, a topic that is being created gets the error code that Kafka returns in ZooKeeper mode.
 

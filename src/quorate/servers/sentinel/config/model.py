@@ -156,7 +156,7 @@ class SentinelConfig:
     metrics_port: int = 0
     """The port that serves ``/metrics`` to Prometheus, or 0 for none."""
     safeguards: bool = True
-    """Enables the safeguards against lost writes (docs/internals/safeguards.md).
+    """Enables the safeguards against lost writes (tests/servers/compat/safeguards.md).
 
     Without them, a failover loses the same writes as with Redis Sentinel.
     """

@@ -26,7 +26,7 @@ class RequestSettings:
         multi_read_max_ops: The maximum number of reads in a multiRead; 0 or less means no limit.
         multi_read_max_bytes: The maximum bytes of data and names in its response; 0 or less means no limit.
         container_never_used_ms: The age at which a container that never had a child is removed; 0 means never.
-        safeguards: False if children and ephemerals have Apache's hash order (docs/internals/safeguards.md).
+        safeguards: False if children and ephemerals have Apache's hash order (tests/servers/compat/safeguards.md).
     """
 
     super_digest: str | None = None
