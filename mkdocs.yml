@@ -101,19 +101,19 @@ nav:
       - guides/command-line.md
       - reference/commands.md
       - testing/explore.md
-      - reference/compatibility.md
+      - servers/compatibility.md
       - Services:
-          - ZooKeeper: reference/zookeeper.md
+          - ZooKeeper: servers/zookeeper.md
           - Unsupported ZooKeeper settings: reference/zookeeper-unsupported.md
           - ZooKeeper client: reference/zookeeper-client.md
-          - Kafka: reference/kafka.md
+          - Kafka: servers/kafka.md
           - Kafka configuration: reference/kafka-configuration.md
           - Kafka settings: reference/kafka-settings.md
-          - Sentinel: reference/sentinel.md
-          - Service registry: reference/registry.md
+          - Sentinel: servers/sentinel.md
+          - Service registry: servers/consul.md
           - Consul agent: reference/consul-agent.md
-          - Eureka: reference/eureka.md
-          - Key-value store: reference/kv.md
+          - Eureka: servers/eureka.md
+          - Key-value store: servers/kv.md
       - Python API:
           - reference/api/index.md
           - reference/api/testing.md
@@ -128,12 +128,12 @@ nav:
       - reference/glossary.md
       - Changelog: repository/CHANGELOG.md
   - Operate (experimental):
-      - guides/operations.md
-      - guides/containers.md
-      - guides/security.md
+      - servers/operations.md
+      - servers/containers.md
+      - servers/security.md
       - guides/capacity.md
       - guides/zookeeper-membership.md
-      - runbook.md
+      - servers/runbook.md
   - Internals:
       - internals/architecture.md
       - internals/consensus.md

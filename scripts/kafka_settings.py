@@ -20,14 +20,14 @@ PAGE = Path(__file__).parents[1] / "docs/reference/kafka-settings.md"
 NOTES = {
     "broker.session.timeout.ms": (
         "With the default value, a silent broker that is also a controller is fenced after 3 s. "
-        "See [broker failures](kafka.md#when-a-broker-dies)."
+        "See [broker failures](../servers/kafka.md#when-a-broker-dies)."
     ),
     "connections.max.reauth.ms": (
-        "It can also be set per listener and mechanism. See [SASL](kafka.md#tls-sasl-and-acls)."
+        "It can also be set per listener and mechanism. See [SASL](../servers/kafka.md#tls-sasl-and-acls)."
     ),
     "ssl.cipher.suites": "TLS 1.3 is offered if `TLS_AES_256_GCM_SHA384` is listed.",
     "ssl.client.auth": "As in Kafka, `SASL_SSL` listeners use only their own `listener.name.NAME.ssl.client.auth`.",
-    "compression.type": "See [Compression](kafka.md#compression).",
+    "compression.type": "See [Compression](../servers/kafka.md#compression).",
     "compression.zstd.level": "Levels above 19 act as 19, which bounds the compressor's memory.",
     "controller.quorum.bootstrap.servers": (
         "You can use this setting alone on a broker, in a cluster with one controller, or if Kafka formatted the "
@@ -35,7 +35,8 @@ NOTES = {
         "`controller.quorum.voters`."
     ),
     "controller.quorum.election.timeout.ms": (
-        "Quorate's default is 500. The value rarely matters; see [broker failures](kafka.md#when-a-broker-dies)."
+        "Quorate's default is 500. The value rarely matters; "
+        "see [broker failures](../servers/kafka.md#when-a-broker-dies)."
     ),
     "flush.ms": "Each partition has its own timer. Kafka checks only every `log.flush.scheduler.interval.ms`.",
     "group.consumer.assignment.interval.ms": "A new coordinator does not wait for the rest of the interval.",
@@ -47,7 +48,7 @@ NOTES = {
     ),
     "metadata.log.segment.bytes": "Quorate's default is 8 MiB.",
     "min.insync.replicas": (
-        "The [cluster's default](kafka.md#durability) is read only once, from the first active controller's "
+        "The [cluster's default](../servers/kafka.md#durability) is read only once, from the first active controller's "
         "`server.properties`."
     ),
     "node.id": "At most 65534 on a controller.",
@@ -72,7 +73,7 @@ _INTRODUCTION = """\
 # Kafka settings
 
 This page lists every broker, topic and group setting of Apache Kafka 4.4. Each one is supported, has no effect, or is
-refused. [Kafka](kafka.md#settings) explains how to set them, and lists the settings that only Quorate has.
+refused. [Kafka](../servers/kafka.md#settings) explains how to set them, and lists the settings that only Quorate has.
 
 The defaults in the tables are Kafka's. A *dynamic* setting can be changed with `kafka-configs` while the broker runs.
 A DescribeConfigs request with `include_documentation` returns the descriptions below, not Apache Kafka's.

@@ -16,7 +16,7 @@ _TEMPLATE = """\
 # Unsupported ZooKeeper settings
 
 This page lists the keys of Apache ZooKeeper 3.10 that Quorate does not implement.
-[ZooKeeper](zookeeper.md#supported-settings) lists the supported ones.
+[ZooKeeper](../servers/zookeeper.md#supported-settings) lists the supported ones.
 
 ## Refused settings
 

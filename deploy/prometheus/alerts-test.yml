@@ -107,7 +107,7 @@ tests:
           - exp_labels: {severity: critical, job: sentinel, master: m}
             exp_annotations:
               summary: "the master m would not be replaced if it failed"
-              action: "`SENTINEL HEALTH` or `quorate status` gives the reason. See docs/reference/sentinel.md#health-checks."
+              action: "`SENTINEL HEALTH` or `quorate status` gives the reason. See docs/servers/sentinel.md#health-checks."
 
   - name: a server that one sentinel reports as detached
     interval: 30s

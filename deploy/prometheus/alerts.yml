@@ -1,5 +1,5 @@
 # Alerts on the metrics that Quorate's servers export at /metrics. The jobs in prometheus.yml must be named zookeeper,
-# kv, sentinel and kafka (see docs/guides/operations.md#prometheus-and-grafana).
+# kv, sentinel and kafka (see docs/servers/operations.md#prometheus-and-grafana).
 # alerts-test.yml tests when the alerts fire: promtool test rules alerts-test.yml
 
 groups:
@@ -128,7 +128,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the master {{ $labels.master }} would not be replaced if it failed"
-          action: "`SENTINEL HEALTH` or `quorate status` gives the reason. See docs/reference/sentinel.md#health-checks."
+          action: "`SENTINEL HEALTH` or `quorate status` gives the reason. See docs/servers/sentinel.md#health-checks."
       - alert: RedisServerDown
         expr: min by (job, master) (quorate_sentinel_master_servers_down) > 0
         for: 2m
@@ -205,7 +205,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} damaged replicas that no other broker has repaired"
-          action: "Its log names the files. Start the other replicas' brokers, or see docs/reference/kafka.md#damaged-files."
+          action: "Its log names the files. Start the other replicas' brokers, or see docs/servers/kafka.md#damaged-files."
       - alert: BrokerBusy
         expr: kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent < 0.2
         for: 10m

@@ -14,7 +14,7 @@ STRICT_USERS: Final = {
     "quorate-sentinel": f"on >{SENTINEL_PASSWORD} {_RULES}",
     "quorate-replica": "on +psync +replconf +ping",
 }
-"""The users that docs/reference/sentinel.md prescribes for strict mode, if clients need no password."""
+"""The users that docs/servers/sentinel.md prescribes for strict mode, if clients need no password."""
 
 
 class Checkpoint(NamedTuple):

@@ -214,7 +214,7 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
                 *[f"sentinel known-replica {MASTER} {address_of(of)} {redis.PORT}" for of in self.servers[1:]],
             ]
         if options["quorum"] <= len(self.sentinels) // 2:
-            # As docs/reference/sentinel.md recommends. A sentinel that knows no other sentinel is a majority by itself.
+            # As docs/servers/sentinel.md recommends. A sentinel that knows no other sentinel is a majority by itself.
             others = [(id_, of) for id_, of in self.ids.items() if of != sid]
             lines += [f"sentinel known-sentinel {MASTER} {address_of(of)} {PORT} {id_}" for id_, of in others]
         return "\n".join(lines) + "\n"

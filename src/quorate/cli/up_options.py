@@ -109,7 +109,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--security",
         metavar="FILE",
-        help="a TOML file that makes services require passwords, tokens or TLS (see docs/guides/security.md)",
+        help="a TOML file that makes services require passwords, tokens or TLS (see docs/servers/security.md)",
     )
     parser.add_argument(
         "--port",

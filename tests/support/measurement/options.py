@@ -1,6 +1,6 @@
 """The options that the documentation names as effective, by kind of configuration.
 
-docs/reference/kafka.md and docs/reference/sentinel.md name most options by a rule ("Kafka's settings, except those that
+docs/servers/kafka.md and docs/servers/sentinel.md name most options by a rule ("Kafka's settings, except those that
 cause a warning"). For them, the tables that implement the rule are the source. The other options are read from the
 pages.
 """
@@ -22,10 +22,10 @@ DOCS = Path(__file__).parents[3] / "docs"
 
 def documented() -> dict[str, set[str]]:
     """Option names by kind, as :func:`normalized` spells them."""
-    zookeeper = (DOCS / "reference/zookeeper.md").read_text().partition("### Supported settings")[2]
+    zookeeper = (DOCS / "servers/zookeeper.md").read_text().partition("### Supported settings")[2]
     zookeeper = zookeeper.partition("## Privileged admin commands")[0]
     sentinel = (
-        (DOCS / "reference/sentinel.md").read_text().partition("## Settings")[2].partition("### Quorate-specific")[0]
+        (DOCS / "servers/sentinel.md").read_text().partition("## Settings")[2].partition("### Quorate-specific")[0]
     )
     by_hand = re.findall(r'name == "([\w-]+)"', Path(sentinel_directives.__file__).read_text())
     return {
@@ -48,7 +48,7 @@ def documented() -> dict[str, set[str]]:
                 for name in (*sentinel_directives._GLOBAL, *sentinel_directives._PER_MASTER, *by_hand)
             ],
         },
-        "node.toml": set(_node_keys("reference/kv.md")),
+        "node.toml": set(_node_keys("servers/kv.md")),
     }
 
 

@@ -60,7 +60,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     output.add_argument(force)
     key = actions.add_parser("key", help="create the key with which the members of a cluster authenticate each other")
-    key.add_argument("key", metavar="FILE", help="the new file; copy it to every member's host (docs/reference/kv.md)")
+    key.add_argument("key", metavar="FILE", help="the new file; copy it to every member's host (docs/servers/kv.md)")
     key.add_argument(
         "--for-coordinators",
         metavar="KEY",

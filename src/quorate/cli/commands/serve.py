@@ -8,7 +8,7 @@ from quorate.runtime.disk.secret_files import serve_privately
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("file", metavar="FILE.toml", help="the node's configuration (docs/reference/kv.md)")
+    parser.add_argument("file", metavar="FILE.toml", help="the node's configuration (docs/servers/kv.md)")
     logs.add_argument(parser)
 
 

@@ -1,4 +1,4 @@
-"""Follows "Moving from Consul" in docs/reference/registry.md, from a cluster of Consul's agents to ours and back."""
+"""Follows "Moving from Consul" in docs/servers/consul.md, from a cluster of Consul's agents to ours and back."""
 
 import os
 import subprocess

@@ -157,12 +157,12 @@ def test_client_errors(nodes: RegistryNodes) -> None:
 
 
 def test_documentation_example(capsys: pytest.CaptureFixture[str]) -> None:
-    program = snippet("reference/registry.md", "registry.register")
+    program = snippet("servers/consul.md", "registry.register")
     with running_cluster(registry=1) as cluster:
         exec(program.replace("127.0.0.1:31161,127.0.0.1:31162", cluster.registry.consul), {})
     output = capsys.readouterr().out
     assert output == "[('web-80', '10.0.0.5', 80)]\nonly one program at a time is here\n"
-    assert "".join(f"    {line}\n" for line in output.splitlines()) in (DOCS / "reference/registry.md").read_text()
+    assert "".join(f"    {line}\n" for line in output.splitlines()) in (DOCS / "servers/consul.md").read_text()
 
 
 # ---- The `quorate registry` command

@@ -1,4 +1,4 @@
-"""A Kafka node whose disk is full starts far enough to free space (docs/runbook.md). It needs root, for a tmpfs."""
+"""A Kafka node whose disk is full starts far enough to free space (see the runbook). It needs root, for a tmpfs."""
 
 import os
 import subprocess

@@ -61,7 +61,7 @@ def kv(cluster: KvService) -> Iterator[Client]:
 
 
 def test_the_manuals_conditional_write_fails_after_the_key_was_created_again(kv: Client, cluster: KvCluster) -> None:
-    (call,) = re.findall(r"kv\.put.*(?=  # only if)", (ROOT / "docs/reference/kv.md").read_text())
+    (call,) = re.findall(r"kv\.put.*(?=  # only if)", (ROOT / "docs/servers/kv.md").read_text())
     kv.put("stock/apples", b"10")
     (item,) = kv.list("stock/apples")
     kv.delete("stock/apples")

@@ -52,12 +52,12 @@ def test_scripts_are_notified_of_a_failover(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_documented_example_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    text = snippet("reference/sentinel.md", "from redis.sentinel")
+    text = snippet("servers/sentinel.md", "from redis.sentinel")
     with Fleet(tmp_path, [OURS] * 3, replicas=1, servers=VALKEY) as fleet:
         fleet.ready()
         for written, node in zip((31181, 31182, 31183), fleet.sentinels, strict=True):
             text = text.replace(str(written), str(node.port))
-        exec(compile(text, "reference/sentinel.md", "exec"), {})
+        exec(compile(text, "servers/sentinel.md", "exec"), {})
     assert capsys.readouterr().out == "10\n"
 
 

@@ -31,7 +31,7 @@ def test_server_that_any_client_can_replicate_is_reported(kind: str, tmp_path: P
 
 
 def test_documented_users_keep_the_password_required(kind: str, tmp_path: Path) -> None:
-    users = dict(re.findall(r"^    (user \S+) (.*)$", (ROOT / "docs/reference/sentinel.md").read_text(), re.MULTILINE))
+    users = dict(re.findall(r"^    (user \S+) (.*)$", (ROOT / "docs/servers/sentinel.md").read_text(), re.MULTILINE))
     assert "user default" in users
     server = DataServer(tmp_path / "server", kind, settings={"requirepass": "CLIENT_PASSWORD", **users})
     server.start(wait=False)

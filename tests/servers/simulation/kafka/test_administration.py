@@ -1,6 +1,6 @@
 """A Kafka cluster in virtual time keeps its acknowledged records through random administration, crashes and damage.
 
-The walk stays within the limits of docs/reference/kafka.md: the topic has ``flush.messages=1``, failed directories
+The walk stays within the limits of docs/servers/kafka.md: the topic has ``flush.messages=1``, failed directories
 return with their content, and a file is damaged only while three healthy replicas are in sync. ``QUORATE_SEED=N`` with
 ``-m soak`` repeats seed N. The captured log of a failure lists the steps between the brokers' warnings.
 """

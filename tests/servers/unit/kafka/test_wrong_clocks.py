@@ -1,4 +1,4 @@
-"""Tests that one node's wrong clock deletes nothing (docs/reference/kafka.md), on whole nodes in virtual time."""
+"""Tests that one node's wrong clock deletes nothing (docs/servers/kafka.md), on whole nodes in virtual time."""
 
 from unittest.mock import Mock
 

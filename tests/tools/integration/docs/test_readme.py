@@ -162,7 +162,7 @@ def test_the_first_pages_quote_the_demos_as_they_are(page: str) -> None:
 
 @pytest.mark.slow
 def test_the_first_example_of_operations(tmp_path: Path) -> None:
-    text = (ROOT / "docs/guides/operations.md").read_text()
+    text = (ROOT / "docs/servers/operations.md").read_text()
     shown = indented_after(text, "It prints\n")
     example = text.partition("```sh\n")[2].partition("```")[0].replace("2181", str(free_ports(1)[0]))
     path = os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))
@@ -182,7 +182,7 @@ def test_the_first_example_of_operations(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_first_example_of_kafka() -> None:
-    example = (ROOT / "docs/reference/kafka.md").read_text().partition("```python\n")[2].partition("```")[0]
+    example = (ROOT / "docs/servers/kafka.md").read_text().partition("```python\n")[2].partition("```")[0]
     with Cluster(kafka=1) as cluster:
         code = example.replace("127.0.0.1:31201,127.0.0.1:31202,127.0.0.1:31203", cluster.kafka.hosts)
         code = code.replace("poll(10)", f"poll({TIMEOUT_S})")  # for a busy machine

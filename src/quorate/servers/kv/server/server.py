@@ -24,7 +24,7 @@ WATCHES_MAX = 10_000
 _DECISIONS = b"keys that begin with quorate/txn/ hold the decisions of transactions: clients cannot read or change them"
 _COORDINATORS = (
     b"this is for coordinators of transactions, and this connection has not proved that it is one: "
-    b"give the coordinator the cluster's key (docs/reference/kv.md#transaction-decisions)"
+    b"give the coordinator the cluster's key (docs/servers/kv.md#transaction-decisions)"
 )
 LIST_BYTES = 4 << 20
 LIST_ITEMS = 50_000

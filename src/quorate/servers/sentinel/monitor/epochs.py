@@ -46,7 +46,7 @@ class Epochs:
             self._warned_at[kind] = now
             log.warning(
                 "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock "
-                "(see docs/reference/sentinel.md#epochs)",
+                "(see docs/servers/sentinel.md#epochs)",
                 epoch,
                 kind,
                 source,

@@ -10,7 +10,7 @@ class Blocker(NamedTuple):
     """The reason why no failover is possible."""
 
     cause: str
-    """One word for programs, such as ``no-replica``. docs/reference/sentinel.md lists them."""
+    """One word for programs, such as ``no-replica``. docs/servers/sentinel.md lists them."""
     reason: str
     """The text for the operator."""
 

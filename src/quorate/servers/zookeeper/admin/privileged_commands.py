@@ -3,7 +3,7 @@
 The Authorization header is ``digest user:password``, ``ip`` or ``x509``, and that identity needs every permission on
 ``/``. Names, parameters and status codes are Apache's. Unlike in Apache, every failure has a message in ``error``, a
 streamed snapshot is never fuzzy (it is exact without the log), and a restore is atomic and durable
-(docs/reference/zookeeper.md).
+(docs/servers/zookeeper.md).
 """
 
 from collections.abc import Callable

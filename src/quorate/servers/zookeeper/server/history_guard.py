@@ -259,5 +259,5 @@ class HistoryGuard:
         return (
             f"{self._file.folder}: the ensemble has two histories from zxid {fork:#x} on: this member has {own}, but"
             f" member {sid} has {other}; they are never merged, and no transaction was changed. {advice}"
-            " (see docs/runbook.md#zookeeper-the-ensemble-has-two-histories)"
+            " (see docs/servers/runbook.md#zookeeper-the-ensemble-has-two-histories)"
         )

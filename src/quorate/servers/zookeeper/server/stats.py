@@ -5,7 +5,7 @@ batch of requests. Means, quantiles and names are computed on demand. The attrib
 mntr, the admin server and Prometheus need no mapping.
 
 Every reported value is accurate. The metrics of components that Quorate lacks (the response cache, the throttler) are
-zero. Metrics that would add work to each request are omitted (docs/guides/operations.md).
+zero. Metrics that would add work to each request are omitted (docs/servers/operations.md).
 
 Latencies are recorded in nanoseconds and reported in milliseconds, as in Apache.
 """

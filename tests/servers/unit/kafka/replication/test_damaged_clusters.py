@@ -1,4 +1,4 @@
-"""Tests for damaged files and their remedies (docs/reference/kafka.md), on whole nodes in virtual time."""
+"""Tests for damaged files and their remedies (docs/servers/kafka.md), on whole nodes in virtual time."""
 
 import pytest
 from tests.servers.unit.kafka.client_requests import fetch, produce, values

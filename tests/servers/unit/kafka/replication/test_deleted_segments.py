@@ -1,4 +1,4 @@
-"""Tests for oldest segments that were deleted by hand (docs/reference/kafka.md), on whole nodes in virtual time."""
+"""Tests for oldest segments that were deleted by hand (docs/servers/kafka.md), on whole nodes in virtual time."""
 
 from collections.abc import Callable
 from copy import deepcopy

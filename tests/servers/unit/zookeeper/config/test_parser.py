@@ -731,7 +731,7 @@ def test_every_field_is_used_by_the_server() -> None:
 
 
 def test_documentation_lists_every_key() -> None:
-    text = (Path(__file__).parents[5] / "docs" / "reference/zookeeper.md").read_text(encoding="utf-8")
+    text = (Path(__file__).parents[5] / "docs" / "servers/zookeeper.md").read_text(encoding="utf-8")
     supported = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
     assert [key for key in supported if f"`{key}`" not in text] == []
     generated = zookeeper_settings.PAGE.read_text(encoding="utf-8")
