@@ -5,7 +5,7 @@ from contextlib import closing
 from tests.support.kafka import why_no_apache
 
 from benchmarks.comparison import ORIGINAL, Comparison, Section, options
-from benchmarks.kafka import capacity, compaction, large, metadata, records, recovery, small, startup
+from benchmarks.kafka import compaction, large, metadata, records, recovery, small, startup
 from benchmarks.kafka.cluster import Bench
 from benchmarks.programs import program
 
@@ -20,7 +20,6 @@ SECTIONS = {
     "metadata": (metadata.metadata, _APACHE),
     # These start their own.
     "start": (startup.start, _APACHE),
-    "capacity": (capacity.capacity, _APACHE),
     "recovery": (recovery.recovery, _APACHE),
     "producers": (small.producers, _APACHE),
 }
