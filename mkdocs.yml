@@ -50,10 +50,12 @@ plugins:
 nav:
   - Home: index.md
   - Learn:
+      - install.md
       - tutorial.md
       - consistency.md
       - guides/console.md
       - 中文:
+          - install.zh-CN.md
           - tutorial.zh-CN.md
           - consistency.zh-CN.md
           - testing/first-search.zh-CN.md
@@ -97,23 +99,24 @@ nav:
           - guides/transactions/participants.md
           - guides/transactions/operating.md
           - guides/transactions/recovery.md
+  - Servers:
+      - servers/compatibility.md
+      - servers/kafka.md
+      - servers/zookeeper.md
+      - servers/sentinel.md
+      - servers/consul.md
+      - servers/eureka.md
+      - servers/kv.md
+      - servers/containers.md
+      - servers/security.md
+      - servers/operations.md
+      - servers/runbook.md
   - Reference:
       - guides/command-line.md
       - reference/commands.md
       - testing/explore.md
-      - servers/compatibility.md
-      - Services:
-          - ZooKeeper: servers/zookeeper.md
-          - Unsupported ZooKeeper settings: reference/zookeeper-unsupported.md
-          - ZooKeeper client: reference/zookeeper-client.md
-          - Kafka: servers/kafka.md
-          - Kafka configuration: reference/kafka-configuration.md
-          - Kafka settings: reference/kafka-settings.md
-          - Sentinel: servers/sentinel.md
-          - Service registry: servers/consul.md
-          - Consul agent: reference/consul-agent.md
-          - Eureka: servers/eureka.md
-          - Key-value store: servers/kv.md
+      - reference/settings.md
+      - ZooKeeper client: reference/zookeeper-client.md
       - Python API:
           - reference/api/index.md
           - reference/api/testing.md
@@ -127,13 +130,6 @@ nav:
           - reference/api/transactions.md
       - reference/glossary.md
       - Changelog: repository/CHANGELOG.md
-  - Operate (experimental):
-      - servers/operations.md
-      - servers/containers.md
-      - servers/security.md
-      - guides/capacity.md
-      - guides/zookeeper-membership.md
-      - servers/runbook.md
   - Internals:
       - internals/architecture.md
       - internals/consensus.md

@@ -1,7 +1,7 @@
 """Lists the extras, and adds compiled code to the package. All other build settings are in pyproject.toml.
 
 QUORATE_BUILD selects the build: default (also if it is unset), full or interpreted. See
-docs/servers/operations.md#builds.
+docs/install.md#builds.
 """
 
 import os

@@ -1,5 +1,5 @@
 # Alerts on the metrics that Quorate's servers export at /metrics. The jobs in prometheus.yml must be named zookeeper,
-# kv, sentinel and kafka (see docs/servers/operations.md#prometheus-and-grafana).
+# kv, sentinel and kafka (see docs/servers/operations.md#metrics).
 # alerts-test.yml tests when the alerts fire: promtool test rules alerts-test.yml
 
 groups:

@@ -1,8 +1,7 @@
 """The options that the documentation names as effective, by kind of configuration.
 
-docs/servers/kafka.md and docs/servers/sentinel.md name most options by a rule ("Kafka's settings, except those that
-cause a warning"). For them, the tables that implement the rule are the source. The other options are read from the
-pages.
+docs/reference/settings.md names some options by a rule, such as "all ``sentinel`` lines". For them, and for its
+generated sections, the tables in the code are the source. The other options are read from the pages.
 """
 
 import re
@@ -22,11 +21,9 @@ DOCS = Path(__file__).parents[3] / "docs"
 
 def documented() -> dict[str, set[str]]:
     """Option names by kind, as :func:`normalized` spells them."""
-    zookeeper = (DOCS / "servers/zookeeper.md").read_text().partition("### Supported settings")[2]
-    zookeeper = zookeeper.partition("## Privileged admin commands")[0]
-    sentinel = (
-        (DOCS / "servers/sentinel.md").read_text().partition("## Settings")[2].partition("### Quorate-specific")[0]
-    )
+    settings = (DOCS / "reference/settings.md").read_text()
+    zookeeper = settings.partition("### Supported ZooKeeper settings")[2].partition("\n#")[0]
+    sentinel = settings.partition("\n## Sentinel\n")[2].partition("\n#")[0]
     by_hand = re.findall(r'name == "([\w-]+)"', Path(sentinel_directives.__file__).read_text())
     return {
         "zoo.cfg": {*_first_column(zookeeper), *tls.MEMBER_KEYS},

@@ -15,7 +15,7 @@ CONSUL_VERSION = "1.8.7"
 """The version of Consul that Quorate is compared with."""
 _HELP = {
     "agent": "[-dev] [-config-file FILE] [-config-dir DIRECTORY] [-config-format hcl|json] [-hcl TEXT] [FLAG ...]\n\n"
-    "Runs a Consul agent (docs/reference/consul-agent.md). Each of these flags sets a key of the configuration:\n\n"
+    "Runs a Consul agent (docs/servers/consul.md). Each of these flags sets a key of the configuration:\n\n"
     + "\n".join(f"  -{name:<28}{key}" for name, key in sorted(flags.SETTINGS.items())),
     "validate": "[-quiet] [-config-format hcl|json] FILE_OR_DIRECTORY ...\n\nChecks a complete agent configuration.",
     "version": "[-format pretty|json]\n\nPrints the versions of Quorate and of the Consul API.",

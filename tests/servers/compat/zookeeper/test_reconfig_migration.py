@@ -1,4 +1,4 @@
-"""Members are added and removed under write load, as zookeeper-membership.md describes. Nothing may be lost."""
+"""Members are added and removed under write load, as zookeeper.md describes. Nothing may be lost."""
 
 import stat
 from contextlib import closing

@@ -1,13 +1,12 @@
 """The agent's flags and files. tests/servers/compat/consul/test_config.py compares the same corpus with Consul."""
 
-import fnmatch
 import logging
 import re
-from collections.abc import Iterator
 from ipaddress import ip_interface
 from pathlib import Path
 
 import pytest
+from scripts import settings_reference
 from tests.support import consul_configs
 
 from quorate.cli.main import main
@@ -190,34 +189,19 @@ def test_hcl_limits_nesting() -> None:
             hcl.parse(text)
 
 
-def expand_braces(pattern: str) -> Iterator[str]:
-    found = re.search(r"\{(.*?)\}", pattern)
-    if found is None:
-        yield pattern
-        return
-    for choice in found[1].split(","):
-        yield from expand_braces(pattern.replace(found[0], choice, 1))
-
-
 def test_documentation_lists_every_key_under_its_policy() -> None:
-    page = (Path(__file__).parents[4] / "docs/reference/consul-agent.md").read_text()
-
-    def patterns(title: str) -> list[str]:
-        section = page.partition(f"### {title}\n")[2].partition("\n#")[0]
-        return [name for pattern in re.findall(r"`([^`]+)`", section) for name in expand_braces(pattern)]
-
-    carried_out, warned, refused = (
-        patterns(f"Settings {title}") for title in ("that are carried out", "without effect", "that are refused")
+    page = settings_reference.PAGE.read_text(encoding="utf-8")
+    supported, warned, refused = (
+        page.partition(f"### {title}\n")[2].partition("\n#")[0]
+        for title in ("Supported Consul settings", "Consul settings without effect", "Refused Consul settings")
     )
-    missing = [
-        name
-        for name, key in KEYS.items()
-        if not any(
-            fnmatch.fnmatchcase(name, pattern)
-            for pattern in (refused if key.refused else warned if key.reason else carried_out)
-        )
-    ]
-    assert missing == []
+    for name, key in KEYS.items():
+        if key.reason:
+            assert f"`{name}`" in (refused if key.refused else warned)
+        else:
+            block, _, last = name.rpartition(".")
+            (row,) = re.findall(rf"^\| {f'`{block}`' if block else 'the top level'} \|.*", supported, re.MULTILINE)
+            assert f"`{last}`" in row, name
 
 
 def test_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,9 +1,9 @@
-"""The command reference is current, and the pages that the code names exist."""
+"""The generated pages are current, and the pages that the code names exist."""
 
 import re
 from pathlib import Path
 
-from scripts import command_reference
+from scripts import command_reference, settings_reference
 from tests.support.processes import ROOT
 from tests.support.snippets import snippet
 
@@ -27,6 +27,11 @@ def test_the_number_of_topics_stays_small() -> None:
 def test_the_command_reference_is_current() -> None:
     committed = command_reference.PAGE.read_text(encoding="utf-8")
     assert committed.splitlines() == command_reference.page().splitlines(), "run scripts/command_reference.py"
+
+
+def test_the_settings_are_current() -> None:
+    committed = settings_reference.PAGE.read_text(encoding="utf-8")
+    assert committed.splitlines() == settings_reference.page().splitlines(), "run python -m scripts.settings_reference"
 
 
 def test_the_guide_for_contributors_quotes_the_current_code() -> None:

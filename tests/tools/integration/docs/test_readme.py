@@ -21,6 +21,7 @@ from quorate.testing import Cluster
 README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
 SHOP = ROOT / "examples/shop"
 GETTING_STARTED = ROOT / "docs/tutorial.md"
+INSTALL = ROOT / "docs/install.md"
 FIRST_SEARCH = ROOT / "docs/testing/first-search.md"
 CONSISTENCY = [ROOT / "docs" / name for name in ("consistency.md", "consistency.zh-CN.md")]
 ADDRESSES = "127.0.0.1:31101,127.0.0.1:31102,127.0.0.1:31103"
@@ -198,7 +199,7 @@ def test_no_example_injects_a_fault_by_member_number() -> None:
 
 
 def test_the_docs_name_every_extra() -> None:
-    rows = GETTING_STARTED.read_text().partition("| brings |\n")[2].partition("\n\n")[0].splitlines()
+    rows = INSTALL.read_text().partition("| brings |\n")[2].partition("\n\n")[0].splitlines()
     assert {name for row in rows for name in re.findall(r"`(.+?)`", row.split("|")[1])} == set(EXTRAS)
 
 
@@ -223,7 +224,7 @@ def test_the_chinese_readme_has_the_same_commands_tables_and_links() -> None:
     assert links_of(CHINESE) == links_of(README)
 
 
-@pytest.mark.parametrize("page", [GETTING_STARTED, FIRST_SEARCH], ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", [INSTALL, GETTING_STARTED, FIRST_SEARCH], ids=lambda page: page.stem)
 def test_a_translated_page_has_the_same_code(page: Path) -> None:
     assert code_of(page.with_suffix(".zh-CN.md")) == code_of(page)
 

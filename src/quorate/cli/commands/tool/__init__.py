@@ -1,7 +1,7 @@
 """``quorate tool``: replacements for the scripts in the container images of Kafka and ZooKeeper.
 
 These are the scripts that health checks and init containers call. Each tool has the original's options, output and exit
-statuses, for the subset that docs/servers/containers.md lists. The work is done by ``quorate.cluster.inspection``.
+statuses, for the subset that docs/reference/settings.md lists. The work is done by ``quorate.cluster.inspection``.
 ``deploy/image/command.sh`` gives the tools their names in the images.
 """
 

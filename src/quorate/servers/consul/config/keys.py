@@ -1,8 +1,8 @@
 """Every key of Consul's configuration, with its type and what Quorate does with it.
 
 Each key has one of three policies: it is supported, it causes a warning because it has no effect, or it is refused
-because ignoring it would be unsafe. Any other key is an error, as in Consul. docs/reference/consul-agent.md lists the
-same policies.
+because ignoring it would be unsafe. Any other key is an error, as in Consul. The tables in docs/reference/settings.md
+are generated from this module.
 
 Source: Consul's documentation ("Agent configuration"), for version 1.8.7 and the common keys of later versions.
 """

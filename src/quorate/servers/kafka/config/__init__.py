@@ -7,7 +7,7 @@ generates them. To add support for a setting:
    follow ``<`` in ``topic_table.py``.
 2. Read a broker setting with ``ServerConfig.get``. For a topic setting, add a field to ``LogConfig`` in
    ``kafka/log/settings.py``, or to ``ReplicationSettings``; ``topic_configs.py`` builds both.
-3. Mark a test of its effect with ``pytest.mark.setting``, and run ``scripts/kafka_settings.py`` for the docs.
+3. Mark a test of its effect with ``pytest.mark.setting``, and run ``python -m scripts.settings_reference``.
 
 A numeric broker setting that only Quorate has goes into ``QUORATE_NUMERIC_SETTINGS`` in ``server.py`` instead.
 """

@@ -1,6 +1,6 @@
 """The Kafka settings that Quorate supports, and why the others have no effect.
 
-The warnings and ``docs/reference/kafka-settings.md`` are both made from these tables. ``security`` lists the supported
+The warnings and ``docs/reference/settings.md`` are both made from these tables. ``security`` lists the supported
 TLS and SASL settings, and ``unsafe`` the refused settings.
 """
 

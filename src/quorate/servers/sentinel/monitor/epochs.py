@@ -46,7 +46,7 @@ class Epochs:
             self._warned_at[kind] = now
             log.warning(
                 "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock "
-                "(see docs/servers/sentinel.md#epochs)",
+                "(see docs/servers/runbook.md#sentinel-an-invalid-epoch-or-two-groups)",
                 epoch,
                 kind,
                 source,

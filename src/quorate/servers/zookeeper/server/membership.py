@@ -118,7 +118,8 @@ def check_not_smaller(config: MemberConfig, served: ServedList | None, found: Re
         raise MembershipError(
             f"{config.ensemble_file or config.file} {own}, but the data folder {config.data_dir} belongs to an ensemble"
             f" with {larger}; there could be two leaders, so this member stops; restore the missing lines, or run"
-            " `quorate member force` if those members are gone for good (see docs/guides/zookeeper-membership.md)"
+            " `quorate member force` if those members are gone for good"
+            " (see docs/servers/runbook.md#zookeeper-the-quorum-is-lost)"
         )
 
 
@@ -231,5 +232,5 @@ class MembershipGuard:
         return MembershipError(
             f"{found}, but {self._file} has {self._own}; {why}, so this member stops;"
             " expected the ensemble's current server.N lines and version in that file"
-            " (see docs/guides/zookeeper-membership.md)"
+            " (see docs/servers/zookeeper.md#changing-the-members)"
         )

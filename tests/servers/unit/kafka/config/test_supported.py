@@ -10,10 +10,6 @@ from quorate.servers.kafka.config.supported import NO_EFFECT
 pytestmark = pytest.mark.slow
 
 
-def test_page_of_settings_is_current() -> None:
-    assert kafka_settings.PAGE.read_text(encoding="utf-8") == kafka_settings.page(), "run scripts/kafka_settings.py"
-
-
 def test_every_setting_without_effect_has_a_reason() -> None:
     found = kafka_settings.without_effect()
     assert None not in found

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from scripts import zookeeper_settings
+from scripts import settings_reference
 from tests.servers.unit.zookeeper.config_text import read
 
 from quorate.common import properties
@@ -731,11 +731,10 @@ def test_every_field_is_used_by_the_server() -> None:
 
 
 def test_documentation_lists_every_key() -> None:
-    text = (Path(__file__).parents[5] / "docs" / "servers/zookeeper.md").read_text(encoding="utf-8")
+    page = settings_reference.PAGE.read_text(encoding="utf-8")
+    text = page.partition("### Supported ZooKeeper settings")[2].partition("\n#")[0]
     supported = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
     assert [key for key in supported if f"`{key}`" not in text] == []
-    generated = zookeeper_settings.PAGE.read_text(encoding="utf-8")
-    assert generated == zookeeper_settings.page(), "run scripts/zookeeper_settings.py"
 
 
 @pytest.mark.parametrize(

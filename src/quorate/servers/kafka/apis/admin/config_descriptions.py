@@ -1,4 +1,4 @@
-"""The descriptions of settings, for DescribeConfigs and ``kafka-settings.md``. It is imported on first use."""
+"""The descriptions of settings, for DescribeConfigs and the manual. It is imported on first use."""
 
 from quorate.servers.kafka.config.definitions import ConfigKey
 from quorate.servers.kafka.config.supported import no_effect
