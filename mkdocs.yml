@@ -112,7 +112,7 @@ nav:
       - servers/operations.md
       - servers/runbook.md
   - Reference:
-      - guides/command-line.md
+      - reference/command-line.md
       - reference/commands.md
       - testing/explore.md
       - reference/settings.md

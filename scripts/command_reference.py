@@ -6,6 +6,7 @@ The script reads the parsers' actions and not their formatted help, which varies
 import argparse
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 from quorate.cli import commands
@@ -16,14 +17,35 @@ _INTRODUCTION = """\
 
 # Commands
 
-This page lists every command and option of `quorate`, as `--help` does. [The command line](../guides/command-line.md)
-explains what they have in common: exit statuses, JSON output, and how they find the cluster.
+This page lists every command and option of `quorate`, as `--help` does. The [options that many commands
+share](#shared-options) are at the end. [The command line](command-line.md) explains exit statuses, JSON output, and how
+commands find the cluster.
 """
 _LITERAL = re.compile(
     r"`[^`]+`|docs/(?P<page>[\w/.-]+\.md(?:#[\w-]+)?)|(?<![\w-])--?[a-z][\w-]*|\$\w+|[\w.]*[<*_][\w.<>*]*"
 )
 """Matches code, a page of the docs, an option, a variable, or a word that Markdown would take for markup."""
 _REPEATED = ("*", "+", argparse.REMAINDER)
+_SHARED = {
+    "JSON output": ("status", "--json"),
+    "Data folder": ("status", "--data-dir"),
+    "Log level": ("up", "--log-level"),
+    "Kafka connection": ("topic list", "--address --mechanism --command-config"),
+    "ZooKeeper connection": ("znode get", "--address --mechanism"),
+    "Store connection": ("kv get", "--address --timeout"),
+    "Registry connection": ("lock", "--address --timeout --token --token-file"),
+    "Login": ("topic list", "--timeout --tls --user --password-file"),
+    "Certificates": ("topic list", "--cacert --cert --cert-key"),
+    "Local cluster": (
+        "up",
+        "--upstream --compose --nodes --set --unset --security --port --port-base --standard-ports --bind --advertise"
+        " --fsync",
+    ),
+}
+"""The groups of options that the page prints once, each with one command that has them, and their names.
+
+A command links to a group if it has all its options with the same help. Otherwise it lists its own.
+"""
 
 
 def _markdown(text: str) -> str:
@@ -64,6 +86,35 @@ def _help(action: argparse.Action) -> str:
     return _markdown((action.help or "") % values)
 
 
+def _argument_row(action: argparse.Action) -> str:
+    return _row(f"`{_name(action)}`", _help(action))
+
+
+@cache
+def _shared_rows(title: str) -> tuple[str, ...]:
+    """Return the table rows of a group of ``_SHARED``."""
+    path, names = _SHARED[title]
+    command, *actions = path.split()
+    parser = commands.parser_of(command)
+    for action in actions:
+        (nested,) = (each for each in parser._actions if isinstance(each, argparse._SubParsersAction))
+        parser = nested.choices[action]
+    return tuple(_argument_row(parser._option_string_actions[name]) for name in names.split())
+
+
+def _arguments(arguments: list[argparse.Action]) -> Iterator[str]:
+    """Yield the table of a command's own arguments, and the links to the options that it shares."""
+    rows = [_argument_row(each) for each in arguments]
+    groups = [title for title in _SHARED if set(_shared_rows(title)) <= set(rows)]
+    shared = {row for title in groups for row in _shared_rows(title)}
+    own = [row for row in rows if row not in shared]
+    if own:
+        yield from ("", *_table("Argument", "Meaning"), *own)
+    if groups:
+        links = ", ".join(f"[{title}](#{title.lower().replace(' ', '-')})" for title in groups)
+        yield from ("", f"Shared options: {links}.")
+
+
 def _link(name: str) -> str:
     return f"[`{name}`](#{name.replace(' ', '-')})"
 
@@ -90,9 +141,7 @@ def _command(parser: argparse.ArgumentParser, path: list[str], purpose: str = ""
     description = parser.description or purpose
     yield from _text(f"{description[:1].upper()}{description[1:].removesuffix('.')}.")
     yield from ("", "```text", " ".join(usage), "```")
-    if arguments:
-        yield from ("", *_table("Argument", "Meaning"))
-        yield from (_row(f"`{_name(each)}`", _help(each)) for each in arguments)
+    yield from _arguments(arguments)
     yield from _text(parser.epilog)
     if nested:
         yield from ("", *_table("Action", "Purpose"))
@@ -109,6 +158,9 @@ def _lines() -> Iterator[str]:
         yield from (_row(_link(f"quorate {name}"), _markdown(purpose)) for name, (purpose, *_) in group.items())
     for name in commands.COMMANDS:
         yield from _command(commands.parser_of(name), [name])
+    yield from ("", "## Shared options")
+    for title in _SHARED:
+        yield from ("", f"### {title}", "", *_table("Argument", "Meaning"), *_shared_rows(title))
 
 
 def page() -> str:

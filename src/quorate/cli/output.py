@@ -1,6 +1,6 @@
 """The standard output of commands, as text or JSON. Stored data is untrusted, and must not control a terminal.
 
-All commands follow the rules in docs/guides/command-line.md#output-and-json.
+All commands follow the rules in docs/reference/command-line.md#output-and-json.
 """
 
 import argparse

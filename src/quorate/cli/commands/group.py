@@ -35,8 +35,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         return sub
 
     action("list", "print the groups, their states and their total lag")
-    action("describe", "print a group's members, and its offset and lag in each partition")
+    describe = action("describe", "print a group's members, and its offset and lag in each partition")
+    describe.epilog = "If the group has no committed offset in a partition, all retained records count as lag."
     reset = action("reset", "set the committed offsets of a group that has no members")
+    reset.epilog = (
+        "Unlike Kafka's tool, this command commits the new offsets at once, unless you add --dry-run. After an error,"
+        " some partitions may have been reset."
+    )
     action("delete", "delete a group that has no members, with its committed offsets")
     target = reset.add_mutually_exclusive_group(required=True)
     target.add_argument("--to-earliest", action="store_true", help="the oldest record")

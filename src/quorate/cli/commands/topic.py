@@ -31,6 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         return sub
 
     listing = action("list", "print the topics and their sizes")
+    listing.epilog = "RECORDS comes from offsets, so it also counts transaction markers and the gaps of compaction."
     listing.add_argument("--internal", action="store_true", help="include Kafka's internal topics")
     create = action("create", "create a topic")
     create.add_argument("-p", "--partitions", type=number(1, _INT_MAX), metavar="N", help="default: the broker's")
@@ -63,6 +64,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_produce_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "The producer is idempotent, uses acks=all, and does not create the topic. If the command fails, some records"
+        " may already have been written."
+    )
     parser.add_argument("values", metavar="VALUE", nargs="*", default=[])
     source = parser.add_mutually_exclusive_group()
     source.add_argument("--file", metavar="FILE", help="write this whole file as one record; - for standard input")
@@ -80,6 +85,10 @@ def _add_produce_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_consume_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "The partitions are merged by timestamp. By default, the command skips aborted transactions, and stops before"
+        " open ones."
+    )
     start = parser.add_mutually_exclusive_group()
     start.add_argument("--from-beginning", action="store_true", help="start at the oldest record (the default)")
     start.add_argument("--offset", type=number(0), metavar="N", help="start at this offset in each partition")

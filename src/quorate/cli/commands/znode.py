@@ -42,6 +42,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     delete = action("delete", "delete a znode")
     delete.add_argument("-R", "--recursive", action="store_true", help="delete its descendants too")
     watch = action("watch", "print a znode, and then its changes, until Ctrl-C")
+    watch.epilog = (
+        "ZooKeeper's events carry no data, so the command reads a znode after each event, and several quick changes"
+        " may appear as one. After a lost connection or session, it reads all znodes again and prints the differences."
+    )
     watch.add_argument("-R", "--recursive", action="store_true", help="watch its descendants too")
     watch.add_argument("-n", "--count", type=connection.number(1), metavar="N", help="exit after this many events")
     for sub in (change, delete):

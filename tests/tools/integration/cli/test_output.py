@@ -1,4 +1,4 @@
-"""The commands' tables and JSON follow the rules under "Output and JSON" in docs/guides/command-line.md."""
+"""The commands' tables and JSON follow the rules under "Output and JSON" in docs/reference/command-line.md."""
 
 import json
 import re
