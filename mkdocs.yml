@@ -116,7 +116,6 @@ nav:
       - reference/commands.md
       - testing/explore.md
       - reference/settings.md
-      - ZooKeeper client: reference/zookeeper-client.md
       - Python API:
           - reference/api/index.md
           - reference/api/testing.md

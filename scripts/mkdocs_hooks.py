@@ -22,8 +22,10 @@ DOCS = ROOT / "docs"
 HOME = ROOT / "README.md"
 CODE_OR_LINK = re.compile(r"(?P<ticks>`+).+?(?P=ticks)|\]\((?!\w+:)(?P<path>[^)#\s]+)", re.DOTALL)
 """Matches code, which must stay unchanged, or the path of a relative link."""
-SITE_ONLY = re.compile(r"<!-- site: (.+?) -->")
+SITE_ONLY = re.compile(r"<!-- site:\s(.+?)\s-->", re.DOTALL)
 """Matches Markdown that only the site shows, such as a link to a page that is generated."""
+REPOSITORY_ONLY = re.compile(r"<!-- repository: begin -->.*?<!-- repository: end -->", re.DOTALL)
+"""Matches Markdown that stands in for generated content in the repository, and that the site leaves out."""
 SPHINX_ROLE = re.compile(r":(?:attr|class|data|exc|func|meth|mod):<code>~?")
 
 log = get_plugin_logger("links")
@@ -68,7 +70,8 @@ def rewrite_links(page: Path, targets: list[Path]) -> str:
             targets.append(target)
         return "](" + os.path.relpath(site_path(target), Path(site_path(page)).parent)
 
-    return CODE_OR_LINK.sub(rewrite, SITE_ONLY.sub(r"\1", page.read_text(encoding="utf-8")))
+    text = REPOSITORY_ONLY.sub("", page.read_text(encoding="utf-8"))
+    return CODE_OR_LINK.sub(rewrite, SITE_ONLY.sub(r"\1", text))
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:

@@ -153,8 +153,8 @@ def test_async_client_raises_for_each_request_that_cannot_connect(ensemble: Ense
 
 
 def test_the_program_in_the_documentation(ensemble: Ensemble, capsys: pytest.CaptureFixture[str]) -> None:
-    main = snippets.run("reference/zookeeper-client.md", "Client(")["main"]
+    main = snippets.run("reference/api/zookeeper.md", "Client(")["main"]
     asyncio.run(asyncio.wait_for(main(ensemble.addresses), TIMEOUT_S))
-    page = (snippets.DOCS / "reference/zookeeper-client.md").read_text(encoding="utf-8")
+    page = (snippets.DOCS / "reference/api/zookeeper.md").read_text(encoding="utf-8")
     shown = page.partition("It prints\n\n")[2].partition("\n\n")[0]
     assert capsys.readouterr().out.splitlines() == [line.strip() for line in shown.splitlines()]

@@ -3,7 +3,8 @@
 import re
 from pathlib import Path
 
-from scripts import command_reference, settings_reference
+import pytest
+from scripts import api_reference, command_reference, settings_reference
 from tests.support.processes import ROOT
 from tests.support.snippets import snippet
 
@@ -32,6 +33,16 @@ def test_the_command_reference_is_current() -> None:
 def test_the_settings_are_current() -> None:
     committed = settings_reference.PAGE.read_text(encoding="utf-8")
     assert committed.splitlines() == settings_reference.page().splitlines(), "run python -m scripts.settings_reference"
+
+
+@pytest.mark.slow
+def test_the_api_reference_is_current(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(ROOT)
+    pages = api_reference.pages()
+    assert pages
+    for path, text in pages.items():
+        committed = path.read_text(encoding="utf-8")
+        assert committed.splitlines() == text.splitlines(), "run python -m scripts.api_reference"
 
 
 def test_the_guide_for_contributors_quotes_the_current_code() -> None:
