@@ -42,6 +42,8 @@ class Sender:
         self.adapter = adapter
         self.addresses = connection.peer, connection.local
         """The client's address and the server's."""
+        self.is_about_to_close = False
+        """Whether a response was lost, and the connection will close after a short wait in real time."""
         self._by_process = by_process
         self._sessions: Sessions = {}
         """The sessions that this connection has used."""

@@ -363,15 +363,17 @@ class Interceptor:
 
         If the connection closed immediately, the number of executed requests would depend on timing.
         """
-        self._state = State.DRAINING
+        self._state, self._sender.is_about_to_close = State.DRAINING, True
         self._drain_window(_WINDOW_TICKS_MAX)
 
     def _drain_window(self, ticks_left: int) -> None:
         if self._state is not State.DRAINING:
+            self._sender.is_about_to_close = False
             return
         writing = any(each.request.write for exchanges in self._pending.values() for each in exchanges)
         self._idle_ticks = 0 if writing else self._idle_ticks + 1
         if self._idle_ticks > _WINDOW_QUIET_TICKS or not ticks_left:
+            self._sender.is_about_to_close = False
             self.close()
         else:
             self.loop.call_later(_WINDOW_TICK / SECOND, self._drain_window, ticks_left - 1)
