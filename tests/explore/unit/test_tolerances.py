@@ -209,3 +209,8 @@ def test_a_retry_hides_no_server_error_in_a_race() -> None:
 def test_other_damage_does_not_hide_a_wrong_time() -> None:
     wrong = held(100, until=100 + 3600)
     assert signature(HOLD, wrong._replace(data=[*wrong.data, row("log", id=1)])) == "changed seats.until, extra log"
+
+
+def test_a_lost_field_with_an_empty_value_is_no_later_date() -> None:
+    checker = replace(trained([], [run("block", key("blocked", ann="", bob=""))]), true_dates={"01-06": "01-05"})
+    assert signature(checker, run("block", key("blocked", ann=""))) == "changed blocked.bob"

@@ -560,7 +560,7 @@ class Checker:
     def _tolerance_for_field(self, change: Change, name: str, *, has_failure: bool) -> Tolerance | None:
         assert change.expected is not None
         value, expected = change.entry.fields.get(name, ""), change.expected.fields.get(name, "")
-        if any(value.replace(shown, true) == expected for shown, true in self.true_dates.items()):
+        if value and any(value.replace(shown, true) == expected for shown, true in self.true_dates.items()):
             return Tolerance.LATER_DATE
         if self.noise.is_bookkeeping(change.entry.resource, name):
             return Tolerance.BOOKKEEPING
