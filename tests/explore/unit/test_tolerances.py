@@ -58,6 +58,7 @@ def held(began: int, until: int) -> Observation:
 
 HOLD = trained([], [held(began, until=began + 900) for began in (0, 5)])
 GONE = answer(404, has_written=False)
+CONFIRMED, TOO_LATE = answer(200, "confirm"), GONE._replace(name="cancel", deletion=b"/holds/1")
 EDITS = [edits("edit new no", "pin new yes"), edits("pin old yes", "edit new yes")]
 BACKLOG = run("pay pay", PAID, POST)._replace(is_backlog=True)
 CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
@@ -91,6 +92,11 @@ CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
         trained([NEW], EDITS, is_race=True),
         edits("edit new yes", "pin new yes"),
         edits("edit other yes", "pin new yes"),
+    ),
+    Tolerance.LATE_DELETION: (
+        replace(trained([NEW], [Observation([CONFIRMED, TOO_LATE], [PAID])], is_race=True), deletions=["cancel"]),
+        Observation([CONFIRMED, answer(204, "cancel")], [PAID]),
+        Observation([CONFIRMED, answer(204, "cancel")], []),
     ),
     Tolerance.REPEATED_CALL: (trained([], [run("pay", POST, POST)]), run("pay", POST, POST, POST), run("pay", POST)),
     Tolerance.CORRELATION_ID: (

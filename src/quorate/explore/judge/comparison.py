@@ -233,9 +233,10 @@ class Checker:
         if not action.succeeded or twin is None:
             return None
         if self.has_failed(twin):
+            if action.name in self.deletions and {other.deletion for other in serial.actions} == {twin.deletion}:
+                return Tolerance.REPEATED_DELETION
             # A deletion that is refused for another reason, such as a paid order, must not report success.
-            is_gone = twin.status in _GONE or {other.deletion for other in serial.actions} == {twin.deletion}
-            return Tolerance.REPEATED_DELETION if action.name in self.deletions and is_gone else None
+            return Tolerance.LATE_DELETION if action.name in self.deletions and twin.status in _GONE else None
         is_compared = self.is_race and action.is_response_ordered and not action.retried_error
         return Tolerance.MIXED_RESPONSE if is_compared and is_distinct and self._mixes_orders(action, twin) else None
 

@@ -19,13 +19,14 @@ class Tolerance(Enum):
     """A reason to excuse a difference. Users store the names of the guesses in ``accept`` and in their baselines."""
 
     REPEATED_MESSAGE = _PROVEN, "Copies of a Kafka record or of an idempotent call"
-    REPEATED_DELETION = _PROVEN, "Success of a DELETE request for a row that is already deleted"
+    REPEATED_DELETION = _PROVEN, "Success of both copies of a DELETE request"
     CACHE = _PROVEN, "Cache entries that were dropped, that fit the data, or that a later read has judged"
     LATER_DATE = _PROVEN, "The date of work that was done after the clock had advanced"
 
     UNUSUAL_RESPONSE = _GUESSED, "A response with a status below 400 may report an error"
     FAILED_COMMAND = _GUESSED, "An action that fails without an HTTP response may report a conflict"
     MIXED_RESPONSE = _GUESSED, "The response to a write may show some values of a concurrent write"
+    LATE_DELETION = _GUESSED, "A DELETE request may report success although another request has removed its row"
     REPEATED_CALL = _GUESSED, "The receiver may ignore the copy of a message that has no idempotency key"
     CORRELATION_ID = _GUESSED, "Two records that differ only in a correlation id may be copies"
     UNREAD_CACHE = _GUESSED, "A cache entry that no later read has judged may be right"
