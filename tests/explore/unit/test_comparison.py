@@ -176,7 +176,7 @@ def test_only_a_learned_cache_may_drop_a_key() -> None:
     checker = trained([NEW], [run("pay", PAID, CART)], is_race=True)
     assert signature(checker, run("pay", PAID)) == "missing cart"
     checker.noise.caches.add("cart")
-    assert excuses(checker, run("pay", PAID)) == [Tolerance.CACHE]
+    assert excuses(checker, run("pay", PAID)) == [Tolerance.POSSIBLE_CACHE]
 
 
 @pytest.mark.parametrize(

@@ -180,8 +180,9 @@ def test_a_table_with_the_name_of_a_cache_is_data() -> None:
     assert signature(with_cache(run("pay", PAID, row("price", id=1))), run("pay", PAID)) == "missing price"
 
 
-def test_a_write_that_only_a_cache_holds_is_not_proven_to_be_dispensable() -> None:
-    assert excuses(with_cache(run("edit", NEW, price(2))), run("edit", NEW)) == [Tolerance.POSSIBLE_CACHE]
+@pytest.mark.parametrize("order", [NEW, PAID], ids=["only write", "beside another write"])
+def test_a_write_to_a_cache_is_not_proven_to_be_dispensable(order: DataEntry) -> None:
+    assert excuses(with_cache(run("edit", order, price(2))), run("edit", order)) == [Tolerance.POSSIBLE_CACHE]
 
 
 def test_a_key_that_every_run_has_is_no_versioned_cache_entry() -> None:

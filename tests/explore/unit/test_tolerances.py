@@ -59,6 +59,7 @@ def held(began: int, until: int) -> Observation:
 HOLD = trained([], [held(began, until=began + 900) for began in (0, 5)])
 GONE = answer(404, has_written=False)
 CONFIRMED, TOO_LATE = answer(200, "confirm"), GONE._replace(name="cancel", deletion=b"/holds/1")
+SHOWN = ActionResult("show", True, is_safe=True)
 EDITS = [edits("edit new no", "pin new yes"), edits("pin old yes", "edit new yes")]
 BACKLOG = run("pay pay", PAID, POST)._replace(is_backlog=True)
 CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
@@ -73,9 +74,9 @@ CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
         Observation([answer(204), answer(204)], [NEW]),
     ),
     Tolerance.CACHE: (
-        cached(run("pay", PAID, key("price", value=2))),
-        run("pay", PAID),
-        run("pay", PAID, key("price", value=1)),
+        cached(Observation([SHOWN], [NEW, key("price", value=2)])),
+        Observation([SHOWN], [NEW]),
+        Observation([SHOWN], [NEW, key("price", value=1)]),
     ),
     Tolerance.LATER_DATE: (
         replace(trained([], [run("pay", row("bills", id=1, day="01-05"))]), true_dates={"01-06": "01-05"}),

@@ -352,12 +352,10 @@ class Checker:
 
     def _with_same_data(self, serial: Observation) -> list[Observation]:
         """Return the serial runs with the same actions that differ from this one only in their caches."""
-        return [run for run in self._alike(serial) if run is serial or self._differ_in_caches(run.data, serial.data)]
+        return [run for run in self._alike(serial) if run is serial or self._uncached(run) == self._uncached(serial)]
 
-    def _differ_in_caches(self, *versions: Sequence[DataEntry]) -> bool:
-        """Return whether two versions of the data differ in nothing else."""
-        one, other = (self.noise.apply(entry for entry in data if not self._is_cached(entry)) for data in versions)
-        return one == other
+    def _uncached(self, run: Observation) -> Counter[DataEntry]:
+        return self.noise.apply(entry for entry in run.data if not self._is_cached(entry))
 
     @cached_property
     def _judged_keys(self) -> set[str]:
@@ -380,10 +378,9 @@ class Checker:
             return Tolerance.CACHE
         is_judged = bool(observation.later_reads) and entry.resource in self._judged_keys
         if is_judged or change.kind is ChangeKind.MISSING:
-            # If a writing request changes nothing else, the key may be the only copy of its write.
-            is_write = not is_judged and not all(action.is_safe for action in serial.actions)
-            is_only_copy = is_write and self._differ_in_caches(self.seed, serial.data)
-            return Tolerance.POSSIBLE_CACHE if is_guessed or is_only_copy else Tolerance.CACHE
+            # Only a later read can show that a key was not the only copy of a request's write.
+            is_proven = is_judged or all(action.is_safe for action in serial.actions)
+            return Tolerance.CACHE if is_proven and not is_guessed else Tolerance.POSSIBLE_CACHE
         resources = {other.resource for run in self._alike(serial) for other in self.noise.apply(run.data)}
         return Tolerance.UNREAD_CACHE if entry.resource not in resources or change.columns == [EXPIRES] else None
 
