@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from tests.explore.support.observations import A, B, excuses, key, row, run, signature, trained
+from tests.explore.support.observations import A, B, C, D, excuses, key, row, run, signature, trained
 from tests.support.processes import ROOT
 
 from quorate.explore.common.data import ActionResult, DataEntry, EntryKind, Observation
@@ -221,3 +221,20 @@ def test_other_damage_does_not_hide_a_wrong_time() -> None:
 def test_a_lost_field_with_an_empty_value_is_no_later_date() -> None:
     checker = replace(trained([], [run("block", key("blocked", ann="", bob=""))]), true_dates={"01-06": "01-05"})
     assert signature(checker, run("block", key("blocked", ann=""))) == "changed blocked.bob"
+
+
+def test_an_excused_row_is_no_wrong_reference() -> None:
+    def job(id_: str, events: int) -> Observation:
+        return run("pay", row("jobs", id=id_), *[row("events", id=1, job=id_)] * events)
+
+    checker = replace(trained([], [job(A, 1), job(B, 1)]), queues=["events"])
+    assert excuses(checker, job(C, 2)) == [Tolerance.QUEUE]
+
+
+def test_other_damage_does_not_hide_a_wrong_reference() -> None:
+    def orders(one: str, other: str, *owners: str) -> list[DataEntry]:
+        return [row("orders", id=one), row("orders", id=other), *(row("lines", order=owner) for owner in owners)]
+
+    checker = trained([], [run("pay", *orders(*ids, *ids)) for ids in ((A, B), (C, D))])
+    assert signature(checker, run("pay", *orders(A, C, A, C), row("log", id=1))) == "extra log"
+    assert signature(checker, run("pay", *orders(A, C, A, A), row("log", id=1))) == "changed lines.order, extra log"

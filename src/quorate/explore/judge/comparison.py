@@ -135,13 +135,9 @@ class Checker:
                     excuses.append(Excuse(tolerance, self._whole_response(action, twin)))
             is_possible = all(not self.has_failed(twin) for action, twin in pairs if twin and action.succeeded)
             impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
-            wrong = changes or (self._wrong_responses(pairs) if self.is_race else [])
-            references, hidden, nearby_times = self._behind_masks(observation, serial, pairs)
-            if changes:
-                wrong = changes + hidden  # Otherwise an `accept` line for the changes would cover these too.
-            elif not wrong and is_possible:
-                wrong = references + hidden
-                excuses += [Excuse(Tolerance.NEARBY_TIME, change) for change in nearby_times]
+            hidden, nearby_times = self._behind_masks(observation, serial, pairs)
+            excuses += [Excuse(Tolerance.NEARBY_TIME, change) for change in nearby_times]
+            wrong = changes + hidden or (self._wrong_responses(pairs) if self.is_race else [])
             stale = [] if wrong or impossible else self._stale_reads(observation, serial)
             if stale and self._may_stay_stale(observation):
                 excuses += [Excuse(Tolerance.STALE_CACHE, change) for change in stale]
@@ -152,11 +148,8 @@ class Checker:
 
     def _behind_masks(
         self, observation: Observation, serial: Observation, pairs: Sequence[_Pair]
-    ) -> tuple[list[Change], list[Change], list[Change]]:
-        """Return the wrong references, the distant times and wrong orders, and the nearby times.
-
-        Any missing or extra row also changes the references, so these count only if the runs are otherwise equal.
-        """
+    ) -> tuple[list[Change], list[Change]]:
+        """Return the wrong references, times and orders, and separately the times that are only slightly wrong."""
         found, expected = list(observation.data), list(serial.data)
         for action, twin in pairs:
             is_compared = self.is_race and action.is_response_ordered and self._response(action) == self._response(twin)
@@ -168,7 +161,7 @@ class Checker:
         (began, ended), (serial_began, serial_ended) = observation.period, serial.period
         earliest, latest = began - serial_ended, ended - serial_began + self.clock_shift
         distant, nearby = wrong_times(hidden[0], hidden[1], earliest, latest)
-        return wrong_references(*hidden), distant + wrong_orders(compared[0], compared[1], self.noise), nearby
+        return wrong_references(*hidden) + distant + wrong_orders(compared[0], compared[1], self.noise), nearby
 
     # ---- Responses
 

@@ -5,7 +5,7 @@ would miss an order line that points to the wrong new order, or a subscription t
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -24,8 +24,13 @@ _Field = tuple[EntryKind, str, str]
 
 
 def wrong_references(found: Sequence[HiddenValue], expected: Sequence[HiddenValue]) -> list[Change]:
-    """Return a change if the new ids connect the rows and responses differently than in the fault-free run."""
-    uses, expected_uses = _uses(found), _uses(expected)
+    """Return a change if the new ids connect the rows and responses differently than in the fault-free run.
+
+    A field with more or fewer ids is left out, because the main comparison judges its missing or extra entries.
+    """
+    counts, expected_counts = (Counter(map(_field, values)) for values in (found, expected))
+    even = {field for field, count in counts.items() if count == expected_counts[field]}
+    uses, expected_uses = _uses(found, even), _uses(expected, even)
     unexpected, missing = sorted(uses - expected_uses, key=len), sorted(expected_uses - uses, key=len)
     if not unexpected or not missing:
         return []
@@ -34,8 +39,12 @@ def wrong_references(found: Sequence[HiddenValue], expected: Sequence[HiddenValu
     return [_change(field, f"the same new id in {fields[field]} entries", f"{expected_fields[field]} entries")]
 
 
-def _uses(values: Sequence[HiddenValue]) -> Counter[tuple[_Field, ...]]:
-    """For each generated id, list the fields that contain it, and count how often each such list occurs.
+def _field(value: HiddenValue) -> _Field:
+    return value.entry.kind, value.entry.resource, value.field
+
+
+def _uses(values: Sequence[HiddenValue], compared: Collection[_Field]) -> Counter[tuple[_Field, ...]]:
+    """For each generated id, list the compared fields that contain it, and count how often each list occurs.
 
     A value counts as an id only if it identifies an entry or appears in a response.
     """
@@ -47,7 +56,8 @@ def _uses(values: Sequence[HiddenValue]) -> Counter[tuple[_Field, ...]]:
             fields[text].append((entry.kind, entry.resource, name))
             if entry.kind is EntryKind.RESPONSE or name in entry.identity:
                 ids.add(text)
-    return Counter(tuple(sorted(fields[text], key=str)) for text in sorted(ids))
+    lists = ([field for field in fields[text] if field in compared] for text in sorted(ids))
+    return Counter(tuple(sorted(some, key=str)) for some in lists if some)
 
 
 def wrong_times(
