@@ -4,10 +4,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.explore.support.observations import row
+from tests.explore.support.observations import row, trained
 
 from quorate.errors import UsageError
-from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind, Observation
 from quorate.explore.explain import known_findings
 from quorate.explore.explain.causes import Anomaly, Cause
 from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict
@@ -87,3 +87,33 @@ def test_a_bad_baseline_is_refused(tmp_path: Path) -> None:
     path.write_text("\nanything\n")
     with pytest.raises(UsageError, match=r"known\.txt:2: expected a comment"):
         known_findings.read(path)
+
+
+def answer(name: str, number: int, status: int = 200) -> ActionResult:
+    fields = {"status": str(status), "body": str(number)}
+    return ActionResult(name, status < 400, DataEntry(EntryKind.RESPONSE, f"response to {name}", fields))
+
+
+SERIAL = Observation([answer("pay", 1), answer("ship", 2)], [], [answer("show", 2)])
+LOGGED = SERIAL._replace(data=[row("log", id=1)])
+
+
+@pytest.mark.parametrize(
+    ("worse", "item"),
+    [
+        (LOGGED._replace(actions=[answer("pay", 1), answer("ship", 1)]), "wrong response to ship"),
+        (LOGGED._replace(actions=[answer("pay", 1), answer("ship", 2, 500)]), "server error"),
+        (LOGGED._replace(later_reads=[answer("show", 1)]), "wrong later response to show"),
+    ],
+)
+def test_accepted_data_covers_no_wrong_response_of_its_race(worse: Observation, item: str) -> None:
+    checker = trained([], [SERIAL], is_race=True)
+    harmless, harmful = (replace(LOST, difference=checker.compare(each).difference) for each in (LOGGED, worse))
+    assert verdict(harmful, accept_line([harmless])) is Verdict.WRONG
+    assert accept_line([harmful]) == f"{accept_line([harmless])} | {item}"
+    assert verdict(harmful, accept_line([harmful])) is Verdict.ACCEPTED
+
+
+def test_accepted_data_covers_no_impossible_success() -> None:
+    both = replace(LOST, difference=Difference((MISSING,), ("pay", "pay"), impossible=("pay", "pay")))
+    assert verdict(both, accept_line([LOST])) is Verdict.WRONG

@@ -18,7 +18,7 @@ from quorate.explore.common.language import LANGUAGE
 from quorate.explore.explain.advice import fix_for
 from quorate.explore.explain.causes import Anomaly, Cause
 from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result, Severity, Verdict
-from quorate.explore.explain.known_findings import Known, accept_line, lines_of
+from quorate.explore.explain.known_findings import Known, lines_of
 from quorate.explore.judge.tolerances import Excuse, Tolerance
 from quorate.explore.reports import html, json_report, junit, sarif, text
 from quorate.explore.reports.diagram import diagram_of
@@ -283,15 +283,6 @@ def test_an_accepted_finding_covers_no_other_damage_and_no_guess() -> None:
     assert judge(wrong(UNSENT, STALE)).verdict is Verdict.WRONG
     assert judge(replace(wrong(UNSENT), failure="the check has failed")).verdict is Verdict.WRONG
     assert judge(replace(wrong(UNSENT), excuses=DOUBTFUL.excuses)).verdict is Verdict.DOUBTFUL
-
-
-def test_accepted_damage_of_a_race_covers_no_server_error() -> None:
-    harmless = replace(wrong(UNSENT), race=True)
-    error = ActionResult("pay", False, DataEntry(EntryKind.RESPONSE, "response to pay", {"status": "500"}))
-    failing = replace(harmless, actions=[error])
-    assert Known([accept_line([harmless])]).judge(failing).verdict is Verdict.WRONG
-    assert Known([accept_line([harmless, failing])]).judge(harmless).verdict is Verdict.ACCEPTED
-    assert Known([accept_line([harmless, failing])]).judge(failing).verdict is Verdict.ACCEPTED
 
 
 def test_further_damage_is_a_finding_of_its_own() -> None:

@@ -181,6 +181,8 @@ class Difference:
     """The actions that reported success, if no serial run lets all of them succeed. Otherwise this is empty."""
     has_stale_cache: bool = False
     """Whether the changes are wrong responses to later reads."""
+    responses: tuple[Change, ...] = ()
+    """All wrong responses, also to later reads. ``changes`` omits those that may follow from other damage."""
 
     @property
     def has_wrong_data(self) -> bool:

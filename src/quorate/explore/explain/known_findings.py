@@ -86,10 +86,14 @@ def _damage(outcome: ExperimentOutcome) -> set[str]:
 
 
 def _accepted_damage(outcomes: Sequence[ExperimentOutcome]) -> set[str]:
-    """Return the items of an ``accept`` line. Wrong data hides the responses of a race, so a server error is added."""
-    damage = {item.replace("|", "/") for outcome in outcomes for item in _damage(outcome)}
-    has_error = any(outcome.race and action.status >= 500 for outcome in outcomes for action in outcome.actions)
-    return damage | {"server error"} if has_error else damage
+    """Return the items of an ``accept`` line. Harmless data does not make the responses harmless, so it names both."""
+    damage = {item for outcome in outcomes for item in _damage(outcome)}
+    for difference in filter(None, (outcome.difference for outcome in outcomes)):
+        damage |= {"impossible success"} if difference.impossible else set()
+        for response in (change.entry for change in difference.responses):
+            is_error = response.fields.get("status", "").startswith("5")
+            damage.add("server error" if is_error else f"wrong {stable_resource(response)}")
+    return {" ".join(item.replace("|", "/").split()) for item in damage}
 
 
 def _items(change: Change) -> set[str]:

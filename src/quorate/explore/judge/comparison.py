@@ -124,6 +124,7 @@ class Checker:
         changes, data_excuses = self._compare_data(observation, serial, has_failure=has_failure)
         data_excuses += [Excuse(Tolerance.MERGED_JOBS, change) for change in self._changes_by_backlog(serial)]
         is_distinct = self._has_distinct_responses(observation, serial)
+        stale = self._stale_reads(observation, serial)
         for pairing in pairings:
             pairs, excuses = [], list(data_excuses)
             for reported, (action, twin) in zip(observation.actions, pairing, strict=True):
@@ -137,14 +138,16 @@ class Checker:
             impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
             hidden, nearby_times = self._behind_masks(observation, serial, pairs)
             excuses += [Excuse(Tolerance.NEARBY_TIME, change) for change in nearby_times]
-            wrong = changes + hidden or (self._wrong_responses(pairs) if self.is_race else [])
-            stale = [] if wrong or impossible else self._stale_reads(observation, serial)
-            if stale and self._may_stay_stale(observation):
-                excuses += [Excuse(Tolerance.STALE_CACHE, change) for change in stale]
-                stale = []
+            responses = self._wrong_responses(pairs) if self.is_race else []
+            wrong = changes + hidden or responses
+            is_stale = bool(stale) and not wrong and not impossible
+            if is_stale and self._may_stay_stale(observation):
+                yield Comparison(actions, None, excuses + [Excuse(Tolerance.STALE_CACHE, change) for change in stale])
+                continue
             names = tuple(twin.name for twin in serial.actions)
-            difference = Difference(tuple(wrong or stale), names, impossible, bool(stale))
-            yield Comparison(actions, difference if wrong or stale or impossible else None, excuses)
+            shown = tuple(stale if is_stale else wrong)
+            difference = Difference(shown, names, impossible, is_stale, (*responses, *stale))
+            yield Comparison(actions, difference if shown or impossible else None, excuses)
 
     def _behind_masks(
         self, observation: Observation, serial: Observation, pairs: Sequence[_Pair]
