@@ -24,7 +24,7 @@ from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.application.workload import Workload, effects_of
 from quorate.explore.cases.planner import Planner, workload_of
-from quorate.explore.common.data import DataEntry
+from quorate.explore.common.data import ChangeKind, DataEntry, EntryKind
 from quorate.explore.common.language import tr
 from quorate.explore.explain.findings import route_of, stable_resource
 from quorate.explore.explain.ranking import is_only_a_time
@@ -58,6 +58,15 @@ class _Replayed(NamedTuple):
     kind: RequestKind
     alone: Alone
     workload: Workload
+    altered: Set[str]
+    """The tables and keys whose entries it updates, and the tables whose rows it deletes."""
+
+    @classmethod
+    def of(cls, kind: RequestKind, alone: Alone) -> "_Replayed":
+        changes = changes_between(alone.oracle.noise, *alone.second)
+        deleted = [change.entry for change in changes if change.kind is ChangeKind.MISSING]
+        tables = {entry.resource for entry in deleted if entry.kind is EntryKind.ROW}
+        return cls(kind, alone, workload_of(alone), kind.updated | tables)
 
     @property
     def oracle(self) -> Oracle:
@@ -78,11 +87,11 @@ class _Replayed(NamedTuple):
         return has_all and not other.kind.updated and route_of(self.kind.name) == route_of(other.kind.name)
 
     def tables_to_meet_in(self, other: "_Replayed") -> Set[str]:
-        """Return the tables that both update, or else those of a write skew, in which each reads the other's write."""
-        both = self.kind.updated & other.kind.updated
+        """Return the tables that both alter, or else those of a write skew, in which each reads the other's write."""
+        both = self.altered & other.altered
         own, others = self._writes_read_by(other), other._writes_read_by(self)
-        is_updated = any(is_named(table, own | others) for table in self.kind.updated | other.kind.updated)
-        return both or (own | others if own and others and is_updated else set())
+        is_altered = any(is_named(table, own | others) for table in self.altered | other.altered)
+        return both or (own | others if own and others and is_altered else set())
 
     def _writes_read_by(self, other: "_Replayed") -> set[str]:
         queries = [step for step in other.workload.steps if step.digest is not None and not step.footprint.writes]
@@ -145,7 +154,7 @@ class TrafficCases:
         self._selection = selection
         kinds = {kind.name: kind for kind in sorted(replays.kinds, key=lambda kind: kind.name)}
         working = {name: surveyed.actions[name] for name in kinds if name in surveyed.actions}
-        replayed = [_Replayed(kinds[name], alone, workload_of(alone)) for name, alone in working.items()]
+        replayed = [_Replayed.of(kinds[name], alone) for name, alone in working.items()]
         self._replayed = {each.kind.name: each for each in replayed if each.has_written}
         self._problems = {name: str(error) for name, error in surveyed.problems.items() if name in kinds}
         self._unreplayed = sorted(kinds.keys() - working.keys() - self._problems.keys())
