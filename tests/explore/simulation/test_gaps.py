@@ -72,3 +72,18 @@ def test_allow_partial_excuses_no_request_that_was_never_replayed(tmp_path: Path
         "These requests, because the budget has left no time to replay them"
     ]
     assert exit_status(result, allows_partial=True) == 3
+
+
+@pytest.mark.parametrize("table", ["notes", "b"])
+def test_a_request_that_writes_what_each_start_adds_is_a_gap(tmp_path: Path, table: str) -> None:
+    async def add_demo_row(process: Process) -> None:
+        await process.sql("INSERT INTO notes (x) VALUES (100)")
+
+    async def pay(process: Process) -> None:
+        await process.sql(f"UPDATE {table} SET x = x - 10")
+
+    apps = {"web": Program({"pay": pay}, background=add_demo_row)}
+    keys, line = "later = false\nraces = false", "gap | restarted_data | notes"
+    gaps = Simulation(apps, keys, schema=SCHEMA).search(tmp_path).gaps
+    assert [line in gap for gap in gaps] == [True] * (table == "notes")
+    assert not Simulation(apps, f"{keys}\naccept = ['{line}']", schema=SCHEMA).search(tmp_path).gaps

@@ -9,6 +9,7 @@ from quorate.explore.application.workload import OCCURRENCES, AppTraits, Workloa
 from quorate.explore.common import waits
 from quorate.explore.common.language import tr
 from quorate.explore.explain.findings import Result, route_of, stable_resource
+from quorate.explore.judge.noise import is_named
 from quorate.explore.run.case import Profile
 from quorate.explore.run.oracle import Oracle
 from quorate.explore.run.runner import Runner
@@ -26,6 +27,7 @@ def describe(
 ) -> None:
     """Add the gaps, the limits, and the data that was not compared to a result."""
     result.gaps += _gaps(runner, workloads)
+    result.gaps += _uncompared_writes(runner, workloads, oracles)
     result.limits += _limits(runner, workloads, apps)
     result.limits += _timer_limits(runner, profile, workloads)
     locations: dict[str, list[str]] = defaultdict(list)
@@ -87,6 +89,21 @@ def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
             yield tr(
                 "The action {action}, because it has touched no data. Check its URL and its login.",
                 action=workload.schedule[-1],
+            )
+
+
+def _uncompared_writes(runner: Runner, workloads: Sequence[Workload], oracles: Collection[Oracle]) -> Iterator[str]:
+    """Yield a gap for data that passes for a registry of processes, although a request writes it."""
+    steps = [step for workload in workloads for step in workload.steps if step.in_request]
+    written = {name.lower() for step in steps for _, name in step.footprint.writes}
+    for resource in sorted({resource for oracle in oracles for resource in oracle.noise.process_resources}):
+        line = f"gap | restarted_data | {resource}"
+        if is_named(resource, written) and line not in runner.scenario.accept:
+            yield tr(
+                "The writes to {resource}, which is not compared because each start of an app adds entries to it. "
+                "Add them in setup instead. If it only lists processes, set accept = {lines}.",
+                resource=resource,
+                lines=json.dumps([line], ensure_ascii=False),
             )
 
 
