@@ -1,6 +1,7 @@
 """A race passes only if its competitor has really used the contested data during the pause."""
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -112,3 +113,65 @@ def test_a_second_scheduler_that_never_looks_for_overdue_work_has_not_raced(tmp_
         outcome for outcome in outcomes if outcome.race and not outcome.has_competitor and "hours" in outcome.when
     ]
     assert {race.verdict for race in overdue} == {Verdict.NOT_TESTED}
+
+
+def test_what_a_second_copy_reads_at_its_start_is_no_overlap(tmp_path: Path) -> None:
+    mutex = asyncio.Lock()
+
+    async def remind(process: Process) -> None:
+        async with mutex:
+            await programs.remind_later(process)
+
+    async def schedule(process: Process) -> None:
+        await process.get("reminders")
+        while process.is_first_copy:
+            with suppress(ConnectionError):
+                async with mutex:
+                    await programs.send_due_reminder(process)
+            await process.sleep(0.5)
+
+    simulation = Simulation({"web": Program({"remind": remind}, schedule)}, "quiet = 0.6")
+    outcomes = simulation.search(tmp_path, real_restarts=True).outcomes
+    races = [outcome for outcome in outcomes if outcome.has_competitor and "hours" in outcome.when]
+    assert {race.verdict for race in races} == {Verdict.NOT_TESTED}
+
+
+def test_a_second_scheduler_gets_as_long_to_wake_as_the_first(tmp_path: Path) -> None:
+    async def schedule(process: Process) -> None:
+        await process.get("settings")
+        while True:
+            await process.sleep(20)
+            with suppress(ConnectionError):
+                await programs.send_due_reminder(process)
+
+    apps = {"web": Program({"remind": programs.remind_later}), "worker": Program(background=schedule)}
+    outcomes = Simulation(apps).search(tmp_path, real_restarts=True).outcomes
+    races = [outcome for outcome in outcomes if outcome.race and not outcome.has_competitor]
+    assert [race.verdict for race in races if race.point == "worker: redis INCR reminders"] == [Verdict.WRONG]
+
+
+def test_a_standby_that_ends_at_the_stored_time_has_not_raced(tmp_path: Path) -> None:
+    jobs: list[str | None] = []
+
+    async def schedule(process: Process) -> None:
+        await process.get("due")
+        while not process.is_first_copy:
+            count = len(jobs)
+            await process.sleep(0.1)
+            process.is_started = len(jobs) == count
+            if not process.is_started:
+                return
+        while True:
+            with suppress(ConnectionError):
+                due = await process.get("due")
+                delay = float(due) - process.time() if due else 3600
+                if -1 < delay <= 0:
+                    jobs.append(due)
+                    await process.increment("reminders")
+                if delay <= 0:
+                    await process.take("due")
+                await process.sleep(max(0.01, delay))
+
+    outcomes = Simulation({"web": Program({"remind": programs.remind_later}, schedule)}).search(tmp_path).outcomes
+    races = [outcome for outcome in outcomes if outcome.race and outcome.point == "web: redis INCR reminders"]
+    assert [(race.when, race.verdict) for race in races] == [("10 minutes later", Verdict.NOT_TESTED)]
