@@ -110,9 +110,10 @@ def test_a_deletion_that_a_payment_forbids_must_not_succeed() -> None:
     assert excuses(checker, paid(OK, deleted)) is None
 
 
+@pytest.mark.parametrize("status", [401, 404])
 @pytest.mark.parametrize("other", [[], [paid(refusal(404, "other"))]])
-def test_a_row_that_every_serial_run_finds_must_be_found(other: list[Observation]) -> None:
-    assert excuses(racing(paid(OK), paid(OK, OK), *other), paid(OK, refusal(404))) is None
+def test_what_every_serial_run_finds_must_be_found(other: list[Observation], status: int) -> None:
+    assert excuses(racing(paid(OK), paid(OK, OK), *other), paid(OK, refusal(status))) is None
 
 
 @pytest.mark.parametrize(

@@ -323,8 +323,8 @@ class Checker:
         if action.succeeded or (twin and twin.has_written and not self.has_failed(twin)):
             return False
         results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
-        if action.status == 404 and all(other.status != 404 for other in results):
-            return False
+        if action.status in (401, 404) and all(other.status != action.status for other in results):
+            return False  # It has missed a row or a login that exists in every order.
         if not self._is_reader(action):
             return True
         # If a read-only action briefly finds no data, it has seen a half-done write. That is a bug, not a conflict.
