@@ -32,7 +32,8 @@ def test_a_worker_must_finish_its_job_after_sigterm(tmp_path: Path, shutdown: st
 
 
 def test_the_statistics_of_each_worker_are_not_compared(tmp_path: Path) -> None:
-    scenario = write(tmp_path, "@ work_with_statistics", "@ call LPUSH jobs a", QUICK)
+    keys = f"{QUICK}accept = ['gap | restarted_data | worker:<id>']"
+    scenario = write(tmp_path, "@ work_with_statistics", "@ call LPUSH jobs a", keys)
     assert "1 passed" in explore(scenario, 0, replay(PAUSE, "redis INCR count", competitor="go"))
 
 

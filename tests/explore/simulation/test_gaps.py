@@ -1,5 +1,6 @@
 """What the search has not raced or compared makes it incomplete."""
 
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -87,3 +88,21 @@ def test_a_request_that_writes_what_each_start_adds_is_a_gap(tmp_path: Path, tab
     gaps = Simulation(apps, keys, schema=SCHEMA).search(tmp_path).gaps
     assert [line in gap for gap in gaps] == [True] * (table == "notes")
     assert not Simulation(apps, f"{keys}\naccept = ['{line}']", schema=SCHEMA).search(tmp_path).gaps
+
+
+def test_a_job_that_writes_what_each_start_adds_is_a_gap(tmp_path: Path) -> None:
+    async def work(process: Process) -> None:
+        await process.sql("INSERT INTO notes (x) VALUES (100)")
+        while True:
+            await process.sleep(0.2)
+            with suppress(ConnectionError):
+                if await process.sql("SELECT x FROM b WHERE x = 7"):
+                    await process.sql("UPDATE b SET x = 8")
+                    await process.sql("UPDATE notes SET x = x - 10")
+
+    async def order(process: Process) -> None:
+        await process.sql("UPDATE b SET x = 7")
+
+    apps = {"web": Program({"order": order}), "worker": Program(background=work)}
+    (gap,) = Simulation(apps, "later = false\nraces = false", schema=SCHEMA).search(tmp_path).gaps
+    assert "gap | restarted_data | notes" in gap

@@ -93,8 +93,8 @@ def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
 
 
 def _uncompared_writes(runner: Runner, workloads: Sequence[Workload], oracles: Collection[Oracle]) -> Iterator[str]:
-    """Yield a gap for data that passes for a registry of processes, although a request writes it."""
-    steps = [step for workload in workloads for step in workload.steps if step.in_request]
+    """Yield a gap for data that passes for a registry of processes, although an action or its job writes it."""
+    steps = [step for workload in workloads if not workload.is_timer for step in workload.steps]
     written = {name.lower() for step in steps for _, name in step.footprint.writes}
     for resource in sorted({resource for oracle in oracles for resource in oracle.noise.process_resources}):
         line = f"gap | restarted_data | {resource}"
