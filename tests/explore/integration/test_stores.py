@@ -306,6 +306,20 @@ def test_redis(with_redis: Cluster) -> None:
         assert client.xpending_range("events", "workers", "-", "+", 1, idle=3_600_000)
 
 
+def test_the_position_of_a_consumer_group_is_compared(with_redis: Cluster) -> None:
+    address = with_redis.redis.addresses[0]
+    with closing(redis.Redis.from_url(f"redis://{address}")) as client:
+        client.xadd("events", {"n": 1}, id="9-1")
+        client.xadd("events", {"n": 2}, id="10-1")
+        client.xgroup_create("events", "mail", id="9-1")
+        assert changes(lambda: RedisStore(address), lambda: client.xgroup_setid("events", "mail", "$")) == [
+            "stale record events: (unread by) is absent, expected mail"
+        ]
+        assert changes(lambda: RedisStore(address), lambda: client.xgroup_create("events", "audit")) == [
+            "extra Redis key events: (consumer group)=audit"
+        ]
+
+
 def test_kafka() -> None:
     with running_cluster(kafka=Kafka(sasl="PLAIN")) as cluster:
         cluster.kafka.create_topic("orders", 2)

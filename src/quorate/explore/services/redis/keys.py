@@ -23,14 +23,15 @@ local function expiring_fields(key, fields)
     end
     return expiring
 end
-local function pending_entries(key)
-    local pending = {}
+local function consumer_groups(key)
+    local pending, positions = {}, {}
     for _, group in ipairs(redis.call('XINFO', 'GROUPS', key)) do
+        positions[#positions + 1] = {group[2], group[8]}
         for _, entry in ipairs(redis.call('XPENDING', key, group[2], '-', '+', 1000000000)) do
             pending[#pending + 1] = {group[2], entry[1]}
         end
     end
-    return pending
+    return pending, positions
 end
 local cursor, keys, found = '0', KEYS, {}
 if ARGV[1] == 'all' then keys = redis.call('KEYS', '*') end
@@ -42,8 +43,9 @@ for _, key in ipairs(keys) do
         local value = redis.call(read[1], key, unpack(read, 2))
         local expiring = kind == 'hash' and expiring_fields(key, value) or {}
         local needs_dump = ARGV[1] ~= 'all' and (kind == 'stream' or not reads[kind] or #expiring > 0)
-        local dump, pending = needs_dump and redis.call('DUMP', key) or '', kind == 'stream' and pending_entries(key)
-        found[#found + 1] = {key, kind, ttl, value, expiring, dump, pending or {}}
+        local dump, pending, positions = needs_dump and redis.call('DUMP', key) or '', {}, {}
+        if kind == 'stream' then pending, positions = consumer_groups(key) end
+        found[#found + 1] = {key, kind, ttl, value, expiring, dump, pending, positions}
     end
 end
 return {cursor, cmsgpack.pack(found)}
@@ -97,6 +99,8 @@ class Key(NamedTuple):
     """The result of DUMP, if ``value`` is not enough to restore the key, and the key is on a large server."""
     pending: Sequence[Sequence[bytes]] = ()
     """The group and the id of each entry of a stream that was delivered, but not acknowledged."""
+    positions: Sequence[Sequence[bytes]] = ()
+    """The name of each consumer group of a stream, and the id of the last entry that was delivered to it."""
 
     @property
     def id(self) -> str:
@@ -134,6 +138,8 @@ class Key(NamedTuple):
             yield (
                 entry if self.ttl_ms < 0 else replace(entry, fields=fields | {EXPIRES: "true"}, ttl=self.ttl_ms / 1000)
             )
+        for group, _ in self.positions:
+            yield DataEntry(EntryKind.KEY, resource, {"(consumer group)": payloads.text(group)})
         records = dict(self.value) if self.pending else {}
         for group, record in self.pending:
             fields = {"(pending in group)": payloads.text(group)} | _named_fields(records.get(record, []))
@@ -151,10 +157,15 @@ class Key(NamedTuple):
                     payloads.fields("member", name) | {"score": score.decode()} for name, score in _pairs(self.value)
                 ]
             case b"stream":
-                return [_named_fields(names_and_values) for _, names_and_values in self.value]
+                return [_named_fields(content) | self._unread_by(record) for record, content in self.value]
             case b"string" if registers := _registers(self.value):
                 return [{"value": f"HyperLogLog #{hashlib.sha256(registers).hexdigest()[:12]}"}]
         return [payloads.fields("value", self.value)]
+
+    def _unread_by(self, record: bytes) -> dict[str, str]:
+        """Show the positions of the groups without their ids, which differ in every run."""
+        groups = [payloads.text(group) for group, last in self.positions if _numbers(last) < _numbers(record)]
+        return {"(unread by)": ", ".join(groups)} if groups else {}
 
 
 def is_volatile(row: str) -> bool:
@@ -164,12 +175,12 @@ def is_volatile(row: str) -> bool:
 
 def parse(database: int, packed: bytes) -> Iterator[Key]:
     """Yield the keys from ``READ``, with the members of hashes and sets in an order that a restore does not change."""
-    for name, kind, ttl_ms, value, expiring, dump, pending in msgpack.unpackb(packed, raw=True):
+    for name, kind, ttl_ms, value, expiring, *rest in msgpack.unpackb(packed, raw=True):
         if kind == b"hash":
             value = [part for pair in _pairs(value) for part in pair]
         elif kind == b"set":
             value = sorted(value)
-        yield Key(database, name, kind, ttl_ms, value, sorted(expiring), dump, pending)
+        yield Key(database, name, kind, ttl_ms, value, sorted(expiring), *rest)
 
 
 def _registers(value: bytes) -> bytes | None:
@@ -193,6 +204,10 @@ def _registers(value: bytes) -> bytes | None:
             group = int.from_bytes(body[start : start + 3], "little")
             registers += bytes(group >> shift & 0x3F for shift in (0, 6, 12, 18))
     return bytes(registers) if len(registers) == _REGISTERS else None
+
+
+def _numbers(record_id: bytes) -> list[int]:
+    return [int(part) for part in record_id.split(b"-")]
 
 
 def _pairs(reply: list[bytes]) -> list[tuple[bytes, bytes]]:
