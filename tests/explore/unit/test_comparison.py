@@ -37,13 +37,14 @@ def test_the_data_must_be_that_of_a_serial_run(observation: Observation, expecte
 
 
 def test_the_order_of_a_list_counts_if_the_application_rearranges_it() -> None:
-    def songs(order: str, *, is_ordered: bool = True) -> list[DataEntry]:
-        return [replace(key("songs", member=song), is_ordered=is_ordered) for song in order]
+    def songs(order: str) -> list[DataEntry]:
+        return [replace(key("songs", member=song), is_ordered=True) for song in order]
 
-    checker = trained([], [run("move", *songs("abc", is_ordered=False))])
+    checker = trained(songs("bac"), [run("move", *songs("abc"))])
     assert signature(checker, run("move", *songs("abc"))) is None
     assert signature(checker, run("move", *songs("acb"))) == "changed songs.member"
-    assert signature(checker, run("move", *songs("acb", is_ordered=False))) is None
+    # Taking a member from one end, and adding one at the other, rearranges nothing.
+    assert signature(trained(songs("xab"), [run("move", *songs("abc"))]), run("move", *songs("acb"))) is None
 
 
 def test_ignore_takes_resources_columns_and_payloads() -> None:

@@ -37,6 +37,10 @@ def read(observation: Observation, price: int) -> Observation:
     return observation._replace(later_reads=[answer(200, "read", price=str(price))])
 
 
+def pushed(members: str) -> list[DataEntry]:
+    return [replace(key("prices", member=member), is_ordered=True) for member in members]
+
+
 def login(token: str, user: str) -> DataEntry:
     return row("sessions", id=token * 32, expires="2040-01-01T00:00:00", user=user)
 
@@ -137,6 +141,11 @@ CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
         replace(trained([], [run("pay", row("jobs", id=1, attempts=1, state="done"))]), has_workers=True),
         run("pay", row("jobs", id=1, attempts=2, state="done")),
         run("pay", row("jobs", id=1, attempts=2, state="dead")),
+    ),
+    Tolerance.PUSH_ORDER: (
+        trained(pushed("1"), [run("pay", *pushed("123"))]),
+        run("pay", *pushed("132")),
+        run("pay", *pushed("13")),
     ),
     Tolerance.MERGED_JOBS: (
         Checker(PAY.noise, [NEW], [run("pay pay", PAID, POST, POST), BACKLOG], is_race=True),

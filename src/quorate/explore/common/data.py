@@ -56,7 +56,7 @@ class DataEntry:
     is_context: bool = field(default=False, compare=False)
     """Whether this unchanged row of a large table is included only because another run has changed it."""
     is_ordered: bool = field(default=False, compare=False)
-    """Whether this is a member of a list whose order the application has chosen. The data has them in that order."""
+    """Whether this is a member of a list. The data has the members in their order."""
 
     def __hash__(self) -> int:
         return self._hash

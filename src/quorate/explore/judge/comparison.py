@@ -30,7 +30,7 @@ from quorate.explore.common.data import (
     differing_fields,
 )
 from quorate.explore.judge.hidden_values import wrong_references, wrong_times
-from quorate.explore.judge.list_order import wrong_orders
+from quorate.explore.judge.list_order import is_rearranged, wrong_orders
 from quorate.explore.judge.noise import (
     Groups,
     Noise,
@@ -136,8 +136,8 @@ class Checker:
                     excuses.append(Excuse(tolerance, self._whole_response(action, twin)))
             is_possible = all(not self.has_failed(twin) for action, twin in pairs if twin and action.succeeded)
             impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
-            hidden, nearby_times = self._behind_masks(observation, serial, pairs)
-            excuses += [Excuse(Tolerance.NEARBY_TIME, change) for change in nearby_times]
+            hidden, guesses = self._behind_masks(observation, serial, pairs)
+            excuses += guesses
             responses = self._wrong_responses(pairs) if self.is_race else []
             wrong = changes + hidden or responses
             is_stale = bool(stale) and not wrong and not impossible
@@ -151,8 +151,8 @@ class Checker:
 
     def _behind_masks(
         self, observation: Observation, serial: Observation, pairs: Sequence[_Pair]
-    ) -> tuple[list[Change], list[Change]]:
-        """Return the wrong references, times and orders, and separately the times that are only slightly wrong."""
+    ) -> tuple[list[Change], list[Excuse]]:
+        """Return the wrong references, times and orders, and the excuses of those that may be right."""
         found, expected = list(observation.data), list(serial.data)
         for action, twin in pairs:
             is_compared = self.is_race and action.is_response_ordered and self._response(action) == self._response(twin)
@@ -164,7 +164,11 @@ class Checker:
         (began, ended), (serial_began, serial_ended) = observation.period, serial.period
         earliest, latest = began - serial_ended, ended - serial_began + self.clock_shift
         distant, nearby = wrong_times(hidden[0], hidden[1], earliest, latest)
-        return wrong_references(*hidden) + distant + wrong_orders(compared[0], compared[1], self.noise), nearby
+        orders = wrong_orders(compared[0], compared[1], self.noise)
+        moves = [change for change in orders if is_rearranged(change.entry.resource, self.serial_runs, self.noise)]
+        guesses = [Excuse(Tolerance.NEARBY_TIME, change) for change in nearby]
+        guesses += [Excuse(Tolerance.PUSH_ORDER, change) for change in orders if change not in moves]
+        return wrong_references(*hidden) + distant + moves, guesses
 
     # ---- Responses
 

@@ -1,12 +1,15 @@
 """Checks the order of lists, which the main comparison treats as sets of members.
 
 That comparison can thereby name a lost or a doubled member, without also reporting each member that has moved for it.
+
+If a fault-free action moves the members of a list, their order is data that the application maintains. The order of any
+other list may just be that in which concurrent requests have pushed: see ``Tolerance.PUSH_ORDER``.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
-from quorate.explore.common.data import Change, ChangeKind, DataEntry
+from quorate.explore.common.data import Change, ChangeKind, DataEntry, Observation
 from quorate.explore.judge.noise import Noise
 
 _Members = tuple[DataEntry, ...]
@@ -14,10 +17,7 @@ _Members = tuple[DataEntry, ...]
 
 def wrong_orders(found: Sequence[DataEntry], expected: Sequence[DataEntry], noise: Noise) -> list[Change]:
     """Return a change for each list that has the same members as in the fault-free run, but in another order."""
-    names = {entry.resource for data in (found, expected) for entry in data if entry.is_ordered}
-    if not names:
-        return []
-    lists, expected_lists = _lists(found, names, noise), _lists(expected, names, noise)
+    lists, expected_lists = _lists(found, noise), _lists(expected, noise)
     changes = []
     for members in lists - expected_lists:
         usual = next((other for other in expected_lists - lists if Counter(other) == Counter(members)), None)
@@ -27,10 +27,31 @@ def wrong_orders(found: Sequence[DataEntry], expected: Sequence[DataEntry], nois
     return changes
 
 
-def _lists(data: Sequence[DataEntry], names: Collection[str], noise: Noise) -> Counter[_Members]:
+def is_rearranged(resource: str, serial_runs: Sequence[Observation], noise: Noise) -> bool:
+    """Return whether the last action of some serial run has changed the order of a list's earlier members."""
+    versions: dict[tuple[str, ...], list[_Members]] = defaultdict(list)
+    for run in serial_runs:
+        names = tuple(action.name for action in run.actions)
+        versions[names] += [members for members in _lists(run.data, noise) if members[0].resource == resource]
+    return any(
+        _common(before, after) != _common(after, before)
+        for names, lists in versions.items()
+        if names
+        for before in versions.get(names[:-1], ())
+        for after in lists
+    )
+
+
+def _common(members: _Members, others: _Members) -> list[DataEntry]:
+    """Return the members that occur just once in both lists."""
+    counts, other_counts = Counter(members), Counter(others)
+    return [member for member in members if counts[member] == other_counts[member] == 1]
+
+
+def _lists(data: Sequence[DataEntry], noise: Noise) -> Counter[_Members]:
     lists = defaultdict(list)
     for entry in data:
-        if entry.resource in names and (masked := noise.mask(entry)):
+        if entry.is_ordered and (masked := noise.mask(entry)):
             lists[entry.resource].append(masked)
     return Counter(map(tuple, lists.values()))
 

@@ -36,6 +36,7 @@ class Tolerance(Enum):
     SESSION = _GUESSED, "A failed action may leave a session whose key the caller has not learned"
     BOOKKEEPING = _GUESSED, "A log, or data that even reading requests change, may not matter"
     NEARBY_TIME = _GUESSED, "A generated time may differ by up to half an hour, as after a delayed retry"
+    PUSH_ORDER = _GUESSED, "The order of a Redis list that no action rearranges may not matter"
     ACCESS_TIME = _GUESSED, "A failed action may change the time of the last access"
     ATTEMPTS = _GUESSED, "A job may keep a record of its attempts"
     MERGED_JOBS = _GUESSED, "Jobs that wait for a worker at the same time may be merged or skipped"

@@ -128,12 +128,12 @@ class Key(NamedTuple):
         if self.ttl_ms >= 0:
             yield "PEXPIRE", name, str(self.ttl_ms + 1)
 
-    def entries(self, *, is_ordered: bool = False) -> Iterator[DataEntry]:
+    def entries(self) -> Iterator[DataEntry]:
         """Yield a hash as one row, and a collection as one entry for each member."""
         resource = (f"db{self.database}/" if self.database else "") + payloads.text(self.name)
         kind = EntryKind.RECORD if self.kind == b"stream" else EntryKind.KEY
         for fields in self._members():
-            entry = DataEntry(kind, resource, fields, is_ordered=is_ordered and self.kind == b"list")
+            entry = DataEntry(kind, resource, fields, is_ordered=self.kind == b"list")
             # Compare only whether the key has a TTL, because the remaining time differs between runs.
             yield (
                 entry if self.ttl_ms < 0 else replace(entry, fields=fields | {EXPIRES: "true"}, ttl=self.ttl_ms / 1000)

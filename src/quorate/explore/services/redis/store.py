@@ -11,7 +11,6 @@ from quorate.cluster.inspection.sentinel import SentinelInspector
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
 from quorate.explore.common.data import DataEntry
-from quorate.explore.common.footprints import stable_name
 from quorate.explore.services.large_table import BASELINE, ROWS_MAX, LargeTable, LargeTables, Scan
 from quorate.explore.services.redis import keys
 from quorate.explore.services.redis.keys import Key, argument
@@ -30,7 +29,6 @@ _SETTINGS: Final = {
     "FUNCTION": ("FUNCTION", "LIST", "WITHCODE"),
 }
 """For each command that changes the server itself, the command that shows its effect."""
-_APPENDS: Final = re.compile(r"[LR]PUSHX?|LTRIM|P?EXPIRE(AT)?")
 _PUBLISHES: Final = re.compile(rb"""call\s*\(\s*['"]s?publish['"]""", re.IGNORECASE)
 
 
@@ -47,8 +45,6 @@ class RedisStore(Store):
         self._large = LargeTables()
         self._is_measured = False
         self._seen_databases: set[int] = set()
-        self._rearranged: set[str] = set()
-        """The keys that the apps do not only append to. The order of any other list is just that of their effects."""
         self._has_subscriber = self._has_publishing_script = False
         self._settings: Mapping[str, object] = {}
         """The reply to each command of ``_SETTINGS`` at the latest ``take_baselines``."""
@@ -59,8 +55,6 @@ class RedisStore(Store):
         if not isinstance(request, RedisRequest):
             return
         for command in request.queued or [request]:
-            if command.write and not _APPENDS.fullmatch(command.operation):
-                self._rearranged.update(map(stable_name, command.names["key"]))
             self._has_publishing_script |= bool(_PUBLISHES.search(command.script))
             self._has_subscriber |= command.operation.endswith("SUBSCRIBE")
             self._used_settings |= self._settings.keys() & {command.operation}
@@ -103,13 +97,10 @@ class RedisStore(Store):
             if reply != self._settings.get(name):
                 self._gaps[f"redis {name}"] = f"The runs after the command {name}, which the search cannot undo."
         if large := await self._catch_up():
-            return large.entries(lambda row: self._entries(Key.of_row(row)))
+            return large.entries(lambda row: Key.of_row(row).entries())
         replies = await self._in_each_database(keys.READ, "all")
         found = [key for database, (_, packed) in replies.items() for key in keys.parse(database, packed)]
-        return [entry for key in sorted(found) for entry in self._entries(key)]
-
-    def _entries(self, key: Key) -> Iterator[DataEntry]:
-        return key.entries(is_ordered=key.kind == b"list" and stable_name(argument(key.name)) in self._rearranged)
+        return [entry for key in sorted(found) for entry in key.entries()]
 
     async def restore(self, contents: Contents) -> None:
         # FLUSHALL would fail the application's blocked XREADGROUP, so only keys that differ are touched.
