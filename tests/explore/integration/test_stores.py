@@ -17,6 +17,7 @@ from tests.support.clusters import running_cluster
 from tests.support.fault_policies import through_proxy
 from tests.support.limits import TIMEOUT_S
 
+from quorate.explore.common.data import SIGNAL
 from quorate.explore.common.footprints import ForeignKey
 from quorate.explore.judge.comparison import changes_between
 from quorate.explore.judge.noise import Noise
@@ -318,6 +319,30 @@ def test_the_position_of_a_consumer_group_is_compared(with_redis: Cluster) -> No
         assert changes(lambda: RedisStore(address), lambda: client.xgroup_create("events", "audit")) == [
             "extra Redis key events: (consumer group)=audit"
         ]
+
+
+@pytest.mark.parametrize("may_monitor", [True, False])
+def test_the_messages_of_redis_scripts_are_compared_or_a_gap(with_redis: Cluster, may_monitor: bool) -> None:
+    address = with_redis.redis.addresses[0]
+    store = RedisStore(address)
+
+    def client(port: int) -> None:
+        with closing(redis.Redis(port=port)) as app:
+            app.execute_command("ACL", "SETUSER", "default", "+monitor" if may_monitor else "-monitor")  # type: ignore[no-untyped-call]
+            assert app.eval("return redis.call(ARGV[1], 'paid', ARGV[2])", 0, "PUBLISH", '{"to": "Zoë"}') == 0
+            app.publish("plain", "1")
+            app.function_load(
+                "#!lua name=shop\nredis.register_function('ship', function() redis.call('publish', 'sent', 2) end)"
+            )
+            app.fcall("ship", 0)
+
+    through_proxy("redis", address, client, Watcher(store))
+    try:
+        messages = [(each.resource, each.fields) for each in store.take_messages()]
+        sent = [("paid", {"message.to": "Zoë", SIGNAL: "true"}), ("sent", {"message": "2", SIGNAL: "true"})]
+        assert (messages, set(store.gaps)) == ((sent, set()) if may_monitor else ([], {"redis scripts"}))
+    finally:
+        asyncio.run(store.close())
 
 
 def test_kafka() -> None:

@@ -9,7 +9,7 @@ from tests.support.processes import ROOT
 from quorate.explore.common.data import ActionResult, DataEntry, EntryKind, Observation
 from quorate.explore.judge.comparison import Checker
 from quorate.explore.judge.tolerances import Tolerance
-from quorate.explore.services.messages import call
+from quorate.explore.services.messages import call, publication
 
 NEW, PAID = row("orders", id=1, paid=0), row("orders", id=1, paid=1)
 POST = call("POST", "/ship", None, b"")
@@ -147,6 +147,11 @@ CASES: dict[Tolerance, tuple[Checker, Observation, Observation]] = {
         run("pay", *pushed("132")),
         run("pay", *pushed("13")),
     ),
+    Tolerance.SIGNAL: (
+        trained([NEW], [run("pay", PAID, publication("paid", "1"), publication("jobs", "", is_signal=True))]),
+        run("pay", PAID, publication("paid", "1")),
+        run("pay", PAID, publication("jobs", "", is_signal=True)),
+    ),
     Tolerance.MERGED_JOBS: (
         Checker(PAY.noise, [NEW], [run("pay pay", PAID, POST, POST), BACKLOG], is_race=True),
         run("pay pay", PAID, POST),
@@ -195,6 +200,11 @@ def test_only_the_cache_of_a_safe_request_may_be_filled_twice() -> None:
     assert excuses(checker, twice) == [Tolerance.CACHE]
     checker.noise.guessed_caches.add("price")
     assert excuses(checker, twice) is None
+
+
+def test_fault_free_runs_may_differ_in_their_number_of_signals() -> None:
+    sent = [publication("paid", "1"), publication("jobs", "", is_signal=True)]
+    assert PAY.noise.uneven(sent, sent * 2) == {"paid": (1, 2)}
 
 
 def test_only_the_named_column_is_bookkeeping() -> None:

@@ -17,6 +17,8 @@ TIME: Final = "<time>"
 RANDOM: Final = "<random>"
 EXPIRES: Final = "(expires)"
 """The field that a Redis key has if it has a TTL."""
+SIGNAL: Final = "(signal)"
+"""The field that a publication has if it may only wake a worker, which would also find its work without it."""
 
 
 class EntryKind(Enum):

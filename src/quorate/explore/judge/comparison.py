@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from quorate.explore.common import waits
 from quorate.explore.common.data import (
     EXPIRES,
+    SIGNAL,
     TIME,
     ActionResult,
     Change,
@@ -543,6 +544,8 @@ class Checker:
         entry = change.entry
         if self.noise.is_bookkeeping(entry.resource):
             return Tolerance.BOOKKEEPING
+        if SIGNAL in entry.fields:
+            return Tolerance.SIGNAL
         if entry.resource in sessions and not change.was_in_seed:
             return Tolerance.SESSION
         if entry.ttl is None:

@@ -18,7 +18,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from quorate.explore.common.data import NEW_ID, RANDOM, TIME, DataEntry, EntryKind
+from quorate.explore.common.data import NEW_ID, RANDOM, SIGNAL, TIME, DataEntry, EntryKind
 from quorate.explore.common.footprints import stable_name
 from quorate.explore.common.language import tr
 
@@ -390,7 +390,8 @@ class Noise:
 
     def uneven(self, first: Sequence[DataEntry], second: Sequence[DataEntry]) -> dict[str, tuple[int, int]]:
         """Return each resource whose number of entries differs between two runs, with both numbers."""
-        sizes = [Counter(entry.resource for entry in self.apply(data).elements()) for data in (first, second)]
+        counted = [[entry for entry in data if SIGNAL not in entry.fields] for data in (first, second)]
+        sizes = [Counter(entry.resource for entry in self.apply(data).elements()) for data in counted]
         names = (sizes[0] - sizes[1]) + (sizes[1] - sizes[0])
         return {name: (sizes[0][name], sizes[1][name]) for name in names if not self.is_bookkeeping(name)}
 

@@ -28,6 +28,7 @@ class Tolerance(Enum):
     MIXED_RESPONSE = _GUESSED, "The response to a write may show some values of a concurrent write"
     LATE_DELETION = _GUESSED, "A DELETE request may report success although another request has removed its row"
     REPEATED_CALL = _GUESSED, "The receiver may ignore the copy of a message that has no idempotency key"
+    SIGNAL = _GUESSED, "A message of a script or a trigger, or a NOTIFY that an app gets, may only wake a worker"
     CORRELATION_ID = _GUESSED, "Two records that differ only in a correlation id may be copies"
     UNREAD_CACHE = _GUESSED, "A cache entry that no later read has judged may be right"
     POSSIBLE_CACHE = _GUESSED, "A key that saves a repeated request its queries may be a cache, and not its result"

@@ -8,7 +8,7 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from quorate.explore.common import payloads
-from quorate.explore.common.data import DataEntry, EntryKind
+from quorate.explore.common.data import SIGNAL, DataEntry, EntryKind
 from quorate.explore.services.store import Store
 from quorate.explore.services.traits import ServiceTraits
 
@@ -51,10 +51,12 @@ def mail(recipients: Sequence[str], content: bytes) -> DataEntry:
     return DataEntry(EntryKind.MAIL, "mail", fields)
 
 
-def publication(channel: str | bytes, message: str | bytes) -> DataEntry:
-    """Return the entry for a Redis publication."""
+def publication(channel: str | bytes, message: str | bytes, *, is_signal: bool = False) -> DataEntry:
+    """Return the entry for a Redis publication or a PostgreSQL notification."""
     name = payloads.text(channel) if isinstance(channel, bytes) else channel
-    return DataEntry(EntryKind.PUBLICATION, name, payloads.fields("message", message))
+    return DataEntry(
+        EntryKind.PUBLICATION, name, payloads.fields("message", message) | ({SIGNAL: "true"} if is_signal else {})
+    )
 
 
 class MessageStore(Store):

@@ -14,6 +14,7 @@ from quorate.explore.common.data import DataEntry
 from quorate.explore.services.large_table import BASELINE, ROWS_MAX, LargeTable, LargeTables, Scan
 from quorate.explore.services.redis import keys
 from quorate.explore.services.redis.keys import Key, argument
+from quorate.explore.services.redis.script_monitor import ScriptMonitor
 from quorate.explore.services.redis.written_keys import WrittenKeys
 from quorate.explore.services.store import Contents, Store
 from quorate.faults.protocols.redis import RedisRequest
@@ -29,7 +30,6 @@ _SETTINGS: Final = {
     "FUNCTION": ("FUNCTION", "LIST", "WITHCODE"),
 }
 """For each command that changes the server itself, the command that shows its effect."""
-_PUBLISHES: Final = re.compile(rb"""call\s*\(\s*['"]s?publish['"]""", re.IGNORECASE)
 
 
 class RedisStore(Store):
@@ -41,11 +41,12 @@ class RedisStore(Store):
         self._address = host if url.port else f"{host}:6379"
         user, password = unquote(url.username or ""), unquote(url.password or "")
         self._client = SentinelInspector(self._address, timeout=_TIMEOUT / SECOND, user=user, password=password)
-        self._written = WrittenKeys(self._address, [("AUTH", user or "default", password)] if password else [])
+        login = [("AUTH", user or "default", password)] if password else []
+        self._written = WrittenKeys(self._address, login)
+        self._scripts = ScriptMonitor(self._address, login)
         self._large = LargeTables()
         self._is_measured = False
         self._seen_databases: set[int] = set()
-        self._has_subscriber = self._has_publishing_script = False
         self._settings: Mapping[str, object] = {}
         """The reply to each command of ``_SETTINGS`` at the latest ``take_baselines``."""
         self._used_settings: set[str] = set()
@@ -55,14 +56,18 @@ class RedisStore(Store):
         if not isinstance(request, RedisRequest):
             return
         for command in request.queued or [request]:
-            self._has_publishing_script |= bool(_PUBLISHES.search(command.script))
-            self._has_subscriber |= command.operation.endswith("SUBSCRIBE")
+            if command.names.get("script"):
+                self._scripts.start()
             self._used_settings |= self._settings.keys() & {command.operation}
+
+    def take_messages(self) -> list[DataEntry]:
+        return self._scripts.take()
 
     @property
     def gaps(self) -> Mapping[str, str]:
-        if self._has_publishing_script and not self._has_subscriber:
-            return self._gaps | {"redis scripts": "The messages that Redis scripts publish, because no app gets them."}
+        if self._scripts.error:
+            text = f"The messages that Redis scripts publish, because MONITOR has failed ({self._scripts.error})."
+            return self._gaps | {"redis scripts": text}
         return self._gaps
 
     async def _read_settings(self, names: Iterable[str]) -> dict[str, object]:
@@ -76,7 +81,8 @@ class RedisStore(Store):
         if not self._is_measured and sum((await self._sizes()).values()) > ROWS_MAX:
             await self._written.take()
             version = await self._swaps()
-            tracked = LargeTable.of_scan(await self._scan(), "", keys.is_volatile)
+            with self._scripts.suspended():
+                tracked = LargeTable.of_scan(await self._scan(), "", keys.is_volatile)
             tracked.version = version
             self._large.add(_ALL_KEYS, tracked)
         self._is_measured = True
@@ -114,8 +120,9 @@ class RedisStore(Store):
             self._large.current.clear()
             await self._execute(("FLUSHALL",))
             rows = (row for _, row in baseline)
-            while batch := list(islice(rows, _BATCH)):
-                await self._execute(*_create(batch))
+            with self._scripts.suspended():
+                while batch := list(islice(rows, _BATCH)):
+                    await self._execute(*_create(batch))
             self._large.loaded(_ALL_KEYS, baseline)
         large = await self._catch_up()
         assert large is not None
@@ -129,6 +136,7 @@ class RedisStore(Store):
         await self._in_each_database(keys.AGE, str(round(seconds * 1000)))
 
     async def close(self) -> None:
+        self._scripts.close()
         self._written.close()
 
     async def _dump(self) -> dict[str, bytes]:
