@@ -195,20 +195,41 @@ def test_postgres_names_what_it_cannot_restore(database: str) -> None:
         asyncio.run(run(connection.execute))
 
 
-def test_postgres_receives_the_committed_notifications_that_no_app_does(database: str) -> None:
+@pytest.mark.parametrize("is_upstream", [False, True])
+def test_postgres_receives_the_committed_notifications(database: str, is_upstream: bool) -> None:
+    schema = """
+        CREATE TABLE carts (id int);
+        CREATE FUNCTION announce() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            PERFORM pg_notify('any', ''), pg_notify('cart ' || NEW.id, 'ö'); RETURN NULL; END $$;
+        CREATE TRIGGER announce AFTER INSERT ON carts FOR EACH ROW EXECUTE FUNCTION announce();
+        CREATE RULE emptied AS ON DELETE TO carts DO ALSO NOTIFY emptied;
+        CREATE FUNCTION dynamic() RETURNS void LANGUAGE plpgsql AS $$ BEGIN EXECUTE format('NOTIFY %I', 'a'); END $$"""
     store = PostgresStore(database)
+
+    async def prepare() -> None:
+        await store.catalog()
+        if not is_upstream:
+            await store.take_baselines()
+        await store.close()
 
     def client(port: int) -> None:
         with psycopg.connect(database, port=port, autocommit=True) as connection:
+            connection.execute(schema)
+            connection.execute("INSERT INTO carts VALUES (0)")  # The session keeps the trigger's plan.
+            asyncio.run(prepare())
             connection.execute("NOTIFY Orders, '1'")
             connection.execute("SELECT pg_notify(%s, (1 + 1)::text)", ["Paid"])
             connection.execute("BEGIN; NOTIFY orders, '3'; ROLLBACK")
             connection.execute("LISTEN jobs; NOTIFY jobs")
+            connection.execute("INSERT INTO carts VALUES (7); DELETE FROM carts")
 
     through_proxy("postgres", urlsplit(database).netloc.rpartition("@")[2], client, Watcher(store))
     try:
-        messages = [(each.resource, each.fields["message"]) for each in store.take_messages()]
-        assert messages == [("orders", "1"), ("Paid", "2")]
+        messages = [(each.resource, each.fields["message"], SIGNAL in each.fields) for each in store.take_messages()]
+        computed = [] if is_upstream else [("cart 7", "ö", True)]
+        signals = [("jobs", "", True), ("any", "", True), *computed, ("emptied", "", True)]
+        assert messages == [("orders", "1", False), ("Paid", "2", False), *signals]
+        assert set(store.gaps) == ({"announce", "dynamic"} if is_upstream else {"dynamic"})
     finally:
         asyncio.run(store.close())
 

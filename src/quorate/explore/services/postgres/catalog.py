@@ -6,6 +6,8 @@ from quorate.explore.services.schema import OWN_SCHEMA
 from quorate.explore.services.store import DECISION_LOG
 
 _USER_SCHEMA: Final = f"nspname !~ '^pg_' AND nspname NOT IN ('information_schema', '{OWN_SCHEMA}')"
+_IS_USER_ROUTINE: Final = "oid >= 16384 AND prolang > 13 AND proname <> 'pg_notify'"
+"""Leaves out the routines in C, and the search's replacement for ``pg_notify``."""
 _CLASSES: Final = "pg_class class JOIN pg_namespace namespace ON namespace.oid = relnamespace"
 
 OTHER_DATABASES: Final = """
@@ -131,7 +133,7 @@ INDIRECT: Final = f"""
     UNION ALL SELECT relname::text, true, true FROM pg_inherits JOIN pg_class ON oid IN (inhrelid, inhparent)
     WHERE relkind = 'r' AND NOT relispartition
     UNION ALL SELECT proname::text, true, false FROM pg_proc
-    WHERE oid >= 16384 AND prolang > 13 AND provolatile <> 'i' OR proname IN ('lo_get', 'loread', 'lo_export')
+    WHERE {_IS_USER_ROUTINE} AND provolatile <> 'i' OR proname IN ('lo_get', 'loread', 'lo_export')
 """
 """The relations and functions, and whether reading or writing each may reach other tables."""
 COLUMNS: Final = f"""
@@ -153,8 +155,15 @@ UNIQUE: Final = """
         JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0]
     WHERE class.oid >= 16384 AND indisunique AND indnkeyatts = 1
 """
-NOTIFIERS: Final = """
-    SELECT proname::text, prosrc FROM pg_proc
-    WHERE oid >= 16384 AND prolang > 13 AND prorettype <> 'trigger'::regtype AND prosrc ~* 'notify'
+NOTIFIERS: Final = f"""
+    SELECT * FROM (
+        SELECT proname::text, CASE prosrc WHEN '' THEN pg_get_functiondef(oid) ELSE prosrc END AS source,
+            prorettype IN ('trigger'::regtype, 'event_trigger'::regtype), prosrc = ''
+        FROM pg_proc WHERE {_IS_USER_ROUTINE}
+        UNION ALL SELECT ev_class::regclass::text, pg_get_ruledef(oid), true, true FROM pg_rewrite WHERE oid >= 16384
+    ) notifiers WHERE source ~* 'notify'
 """
-"""The functions and procedures that may send notifications."""
+"""Lists the routines and rules that may send notifications.
+
+Each has its name, its source, whether it acts like a trigger, and whether its calls were resolved at its creation.
+"""

@@ -1,11 +1,12 @@
 """Receives the notifications that the application sends with NOTIFY or ``pg_notify``.
 
 The server stores no notification, and a client can only listen on channels that it names. So the search reads the
-channels from the statements and the functions, and listens before a statement reaches the server. It then gets exactly
-the notifications that were committed.
+channels from the statements, functions and rules, and listens before a statement reaches the server. It then gets
+exactly the notifications that were committed. A channel's name may also be computed, so on the search's own servers
+``pg_notify`` sends a copy of each notification to one known channel.
 
-If an app of the scenario listens on a channel, the work that the notification starts is compared instead. A job queue
-that also polls may lose such a notification without harm.
+Job queues notify from triggers, on computed channels, or on channels on which an app listens. They also poll, so such a
+notification is only a ``SIGNAL``.
 """
 
 import re
@@ -19,6 +20,8 @@ from psycopg.sql import SQL, Identifier
 from quorate.explore.common.data import DataEntry
 from quorate.explore.services.messages import publication
 from quorate.explore.services.postgres import values
+from quorate.explore.services.postgres.tables import Cursor
+from quorate.explore.services.schema import OWN_SCHEMA
 from quorate.explore.services.store import StoreError
 from quorate.faults.protocols.sql_request import SqlRequest
 
@@ -29,6 +32,25 @@ _NOTIFY: Final = re.compile(
     | \bpg_notify \s* \( \s* (?: (?: '(?P<literal>[^']+)' | \$(?P<parameter>\d+) ) (?:::\w+)? \s* , )?""",
     re.IGNORECASE | re.VERBOSE,
 )
+_DYNAMIC_NOTIFY: Final = re.compile(
+    r"""\bexecute \s* (?:format \s* \( \s*)? '\s* notify \b""", re.IGNORECASE | re.VERBOSE
+)
+_COPIES: Final = OWN_SCHEMA
+"""The channel of the copies. A copy's payload has the length of its channel's name, a space, that name and its text."""
+_ORIGINAL: Final = f"{OWN_SCHEMA}_notify"
+_SEND_COPIES: Final = f"""
+    DO $$ BEGIN IF to_regproc('pg_catalog.{_ORIGINAL}') IS NULL THEN
+        ALTER FUNCTION pg_catalog.pg_notify RENAME TO {_ORIGINAL};
+        CREATE FUNCTION pg_catalog.pg_notify(text, text) RETURNS void LANGUAGE sql AS '
+            SELECT {_ORIGINAL}($1, $2);
+            SELECT {_ORIGINAL}(''{_COPIES}'', concat(
+                length($1), '' '', $1, CASE WHEN octet_length($2) < 7900 THEN $2 ELSE md5($2) END
+            ))';
+        CREATE SCHEMA {_ORIGINAL};
+        DROP SCHEMA {_ORIGINAL};
+    END IF; END $$
+"""
+"""A payload has less than 8,000 bytes. The change of a schema makes all sessions forget their plans."""
 
 
 def _channels(pattern: re.Pattern[str], sql: str, parameters: list[str | bytes]) -> Iterator[str | None]:
@@ -49,33 +71,51 @@ class Listener:
     def __init__(self, url: str) -> None:
         self._url = url
         self._connection: psycopg.Connection[tuple[object, ...]] | None = None
+        self._gets_copies = False
         self._wanted: set[str] = set()
         self._listened: set[str] = set()
+        self._named_by_apps: set[str] = set()
+        """The channels that a statement names, or a function that is no trigger."""
         self._received_by_apps: set[str] = set()
-        self._opaque_functions: set[str] = set()
-        """The functions that compute the names of their channels."""
-        self._opaque_senders: set[str] = set()
-        self._notifications: list[psycopg.Notify] = []
+        self._computing_senders: set[str] = set()
+        """The functions and statements that compute a channel's name for ``pg_notify``."""
+        self._hidden_senders: set[str] = set()
+        """Those that compute it in a way that sends no copy."""
+        self._notifications: list[tuple[str, str]] = []
 
     @property
     def gaps(self) -> dict[str, str]:
-        if self._received_by_apps:  # These are presumably the computed channels.
-            return {}
         return {
             sender: f"The notifications of {sender}, because the name of their channel is computed on the server."
-            for sender in sorted(self._opaque_senders)
+            for sender in sorted(self._hidden_senders | (set() if self._gets_copies else self._computing_senders))
         }
 
-    def learn_functions(self, functions: Iterable[tuple[str, str]]) -> None:
-        for name, source in functions:
-            channels = set(_channels(_NOTIFY, source, []))
-            self._wanted.update(filter(None, channels))
-            if None in channels:
-                self._opaque_functions.add(name)
+    async def request_copies(self, cursor: Cursor) -> None:
+        """Replace ``pg_notify``. Never call this method for an upstream server."""
+        if not self._gets_copies:
+            await cursor.execute(_SEND_COPIES)
+            self._gets_copies = True
+
+    def learn_notifiers(self, notifiers: Iterable[tuple[str, str, bool, bool]]) -> None:
+        """Learn the rows of ``catalog.NOTIFIERS``."""
+        for name, source, is_trigger, is_bound in notifiers:
+            channels = self._learn(name, source.replace(_ORIGINAL, "pg_notify"), [], is_bound=is_bound)
+            self._named_by_apps.update(() if is_trigger else channels)
+
+    def _learn(self, sender: str, sql: str, parameters: list[str | bytes], *, is_bound: bool = False) -> set[str]:
+        """Prepare for the notifications of some SQL, and return the channels that it names."""
+        channels = list(_channels(_NOTIFY, sql, parameters))
+        named = set(filter(None, channels))
+        self._wanted |= named
+        if None in channels:
+            self._wanted.add(_COPIES)
+            (self._hidden_senders if is_bound else self._computing_senders).add(sender)
+        if _DYNAMIC_NOTIFY.search(sql):
+            self._hidden_senders.add(sender)
+        return named
 
     def observe(self, request: SqlRequest) -> None:
         """Listen on the channels of an app's request, which the server has yet to see."""
-        self._opaque_senders |= self._opaque_functions.intersection(request.names.get("function", ()))
         may_name_channel = any(
             statement.command in ("LISTEN", "NOTIFY", "DO") or "pg_notify" in statement.calls
             for statement in request.statements
@@ -84,21 +124,27 @@ class Listener:
             sql, parameters = execution.statement.sql.decode(errors="replace"), values.parameters(execution)
             if "LISTEN" in request.also:
                 self._received_by_apps.update(filter(None, _channels(_LISTEN, sql, parameters)))
-            channels = set(_channels(_NOTIFY, sql, parameters))
-            self._wanted.update(filter(None, channels))
-            if None in channels:
-                self._opaque_senders.add(request.statement)
+            self._named_by_apps |= self._learn(request.statement, sql, parameters)
         if request.write:
             with suppress(psycopg.OperationalError):  # The server is restarting, so the request fails too.
                 self._listen()
 
     def _listen(self) -> None:
-        for channel in self._wanted - self._listened - self._received_by_apps:
+        for channel in self._wanted - self._listened:
             if self._connection is None:
                 self._connection = psycopg.connect(self._url, autocommit=True, hostaddr="")
-                self._connection.add_notify_handler(self._notifications.append)
+                self._connection.add_notify_handler(self._receive)
             self._connection.execute(SQL("LISTEN {}").format(Identifier(channel)))
             self._listened.add(channel)
+
+    def _receive(self, notification: psycopg.Notify) -> None:
+        channel, payload = notification.channel, notification.payload
+        if channel == _COPIES:
+            length, _, text = payload.partition(" ")
+            channel, payload = text[: int(length)], text[int(length) :]
+            if channel in self._listened:
+                return
+        self._notifications.append((channel, payload))
 
     def take(self) -> list[DataEntry]:
         """Return the notifications since the previous call."""
@@ -108,9 +154,9 @@ class Listener:
             except psycopg.Error as error:
                 self.close()
                 raise StoreError(f"cannot read the notifications of PostgreSQL: {error}") from error
-        taken = [each for each in self._notifications if each.channel not in self._received_by_apps]
-        self._notifications.clear()
-        return [publication(each.channel, each.payload) for each in taken]
+        taken, self._notifications = self._notifications, []
+        for_others = self._named_by_apps - self._received_by_apps
+        return [publication(channel, payload, is_signal=channel not in for_others) for channel, payload in taken]
 
     def close(self) -> None:
         connection, self._connection, self._listened = self._connection, None, set()

@@ -72,7 +72,7 @@ class PostgresStore(SqlStore):
 
     async def catalog(self) -> Catalog:
         async with self._cursor("read") as cursor:
-            self._listener.learn_functions(await _rows(cursor, catalog.NOTIFIERS))
+            self._listener.learn_notifiers(await _rows(cursor, catalog.NOTIFIERS))
             self._unreadable = dict(await _rows(cursor, catalog.UNREADABLE))
             objects = await _rows(cursor, catalog.INDIRECT)
             return Catalog(
@@ -170,6 +170,7 @@ class PostgresStore(SqlStore):
 
     async def take_baselines(self) -> None:
         async with self._cursor("save") as cursor:
+            await self._listener.request_copies(cursor)
             new = [table for table in await self._tables(cursor) if (table.oid, table.layout) not in self._measured]
         for table in new:
             with suppress(StoreBusyError):  # The table is then read whole until the next attempt.
