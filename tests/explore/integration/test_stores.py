@@ -247,8 +247,10 @@ def test_relying_on_the_order_of_a_large_table_is_a_gap(database: str, order: st
                 execute(f"UPDATE coupons SET used = true WHERE id = (SELECT id FROM coupons {order} LIMIT 1)".encode())
                 runs.append(await stores.read())
                 await stores.restore(saved, ())
-            stores.compare_repetitions(seed, *runs)
+            stores.compare_repetitions(seed, *runs, is_unstable=False)
             assert set(stores.gaps) == gaps
+            stores.compare_repetitions(seed, *runs, is_unstable=True)
+            assert set(stores.gaps) == {"order of coupons"}
         finally:
             await stores.servers[0].store.close()
 

@@ -127,7 +127,7 @@ class SimulatedServers:
         self.keys: dict[str, str] = {}
         self.clock_shift = 0
 
-    def compare_repetitions(self, seed: Sequence[DataEntry], *runs: Sequence[DataEntry]) -> None:
+    def compare_repetitions(self, seed: Sequence[DataEntry], *runs: Sequence[DataEntry], is_unstable: bool) -> None:
         pass
 
     async def keep_schemas(self) -> None:

@@ -240,9 +240,9 @@ class LocalServers:
             if line not in self._accepted:
                 yield f"{text} If that does not matter, set accept = {json.dumps([line], ensure_ascii=False)}."
 
-    def compare_repetitions(self, seed: Sequence[DataEntry], *runs: Sequence[DataEntry]) -> None:
+    def compare_repetitions(self, seed: Sequence[DataEntry], *runs: Sequence[DataEntry], is_unstable: bool) -> None:
         """Note a gap if the data of equal fault-free runs shows that a restore was incomplete."""
-        self._stores.compare_repetitions(seed, *runs)
+        self._stores.compare_repetitions(seed, *runs, is_unstable=is_unstable)
 
     async def keep_schemas(self) -> None:
         """Make the present tables and other objects permanent, because the apps have created them at their start."""

@@ -17,6 +17,7 @@ from quorate.explore.judge.comparison import Checker, changes_between
 from quorate.explore.judge.noise import Noise, is_named
 from quorate.explore.run.case import Case
 from quorate.explore.run.experiment import Experiment
+from quorate.explore.run.repetitions import has_unstable_query
 from quorate.explore.run.runner import Recording, Runner
 
 
@@ -48,8 +49,9 @@ class Oracle:
         self._recordings[runner, schedule].append(recording)
         if len(self._recordings[runner, schedule]) > 1:
             self._repeated.add(schedule)
-            first = self._recordings[runner, schedule][0].observation.data
-            runner.servers.compare_repetitions(self._seeds.get(runner, runner.seed), first, data)
+            first = self._recordings[runner, schedule][0]
+            seed, is_unstable = self._seeds.get(runner, runner.seed), has_unstable_query(first, recording, self.noise)
+            runner.servers.compare_repetitions(seed, first.observation.data, data, is_unstable=is_unstable)
         # Only runs whose actions ended in the same way are compared for noise. Other runs differ for a real reason.
         endings = tuple((action.succeeded, action.status) for action in actions)
         self.noise.learn(

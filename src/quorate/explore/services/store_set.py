@@ -55,20 +55,23 @@ class StoreSet:
             gaps[f"database {name}"] = f"The runs after the application had created the database {name}, which stays."
         for name in sorted(self._order_dependent):
             gaps[f"order of {name}"] = (
-                f"The rows of {name}, because equal runs have changed different ones. The search does not restore the "
+                f"The rows of {name}, because equal runs have used different ones. The search does not restore the "
                 "order of a large table, so let the query choose its rows with ORDER BY and a unique column."
             )
         return gaps
 
-    def compare_repetitions(self, seed: Iterable[DataEntry], *runs: Iterable[DataEntry]) -> None:
-        """Note a gap if equal fault-free runs have changed different rows of a table whose order is not restored."""
+    def compare_repetitions(self, seed: Iterable[DataEntry], *runs: Iterable[DataEntry], is_unstable: bool) -> None:
+        """Note a gap if equal fault-free runs have used different rows of a table whose order is not restored.
+
+        ``is_unstable`` tells whether a query has found different rows in equal data.
+        """
         for each in self.servers:
             for table in each.store.reordered_tables if isinstance(each.store, SqlStore) else ():
                 name = each.prefix + table
                 old = {entry for entry in seed if entry.resource == name}
                 changed = [old.difference(data) for data in runs]
                 common = old.intersection(*changed)
-                if all(rows - common for rows in changed):
+                if is_unstable or all(rows - common for rows in changed):
                     self._order_dependent.add(name)
 
     async def _all(self) -> list[PlacedStore]:

@@ -61,6 +61,7 @@ class PostgresStore(SqlStore):
         self._large = LargeTables()
         self._measured: set[tuple[int, str]] = set()
         """The OID and the layout of each table that ``take_baselines`` has found small or large."""
+        self._reordered: set[str] = set()
         self._first_saved: Contents | None = None
 
     async def other_databases(self) -> Mapping[str, SqlStore]:
@@ -131,7 +132,7 @@ class PostgresStore(SqlStore):
     @property
     def reordered_tables(self) -> Collection[str]:
         others = [f"{name}.{table}" for name, other in self._others.items() for table in other.reordered_tables]
-        return [*self._large.current, *others]
+        return [*self._reordered, *others]
 
     # ---- Saving and reading
 
@@ -227,6 +228,7 @@ class PostgresStore(SqlStore):
             for table, tracked in large.items():
                 writes = tracked.writes_for(contents[table.resource]) if self._is_restored(table) else {}
                 if writes:
+                    self._reordered.add(table.resource)
                     async with tables.writable(cursor, table):
                         await change_log.delete(cursor, table, writes)
                         await change_log.insert(cursor, table, (row for rows in writes.values() for row in rows))
@@ -260,6 +262,7 @@ class PostgresStore(SqlStore):
                         await change_log.insert(cursor, table, (row for _, row in baseline))
                     await change_log.install(cursor, table)
                 self._large.loaded(name, baseline)
+                self._reordered.add(name)
             elif tracked and table.log_version is None:  # The application has replaced the table or its triggers.
                 async with self._transaction("restore") as cursor:
                     await change_log.install(cursor, table)
