@@ -96,9 +96,13 @@ def baseline_of(content: bytes) -> Baseline:
 
 
 class Scan:
-    """Collects all rows of a table in any order, while holding only a few of them uncompressed."""
+    """Collects all rows of a table in any order, while holding only a few of them uncompressed.
 
-    def __init__(self) -> None:
+    With ``may_repeat``, each key has one row, which may be added several times.
+    """
+
+    def __init__(self, *, may_repeat: bool = False) -> None:
+        self._may_repeat = may_repeat
         self._chunks: list[list[bytes]] = [[] for _ in range(_BUCKETS)]
         self._pending: dict[int, list[KeyedRow]] = defaultdict(list)
         self._count = self._size = 0
@@ -117,7 +121,8 @@ class Scan:
     def take(self, index: int) -> list[KeyedRow]:
         """Remove the rows of a bucket, and return them in order."""
         chunks, self._chunks[index] = self._chunks[index], []
-        return sorted([*self._pending.pop(index, ()), *(pair for chunk in chunks for pair in _unpack(chunk))])
+        rows = [*(pair for chunk in chunks for pair in _unpack(chunk)), *self._pending.pop(index, ())]
+        return sorted(dict(rows).items() if self._may_repeat else rows)
 
 
 class LargeTable:

@@ -172,7 +172,7 @@ class RedisStore(Store):
         return re.findall(rb"cmdstat_swapdb:calls=(\d+)", await self._execute(("INFO", "commandstats")))
 
     async def _scan(self) -> Scan:
-        scan = Scan()
+        scan = Scan(may_repeat=True)  # SCAN repeats keys if the server's hash table shrinks meanwhile.
         for database in await self._sizes():
             cursor = None
             while cursor != b"0":
