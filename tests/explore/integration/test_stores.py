@@ -195,6 +195,25 @@ def test_postgres_names_what_it_cannot_restore(database: str) -> None:
         asyncio.run(run(connection.execute))
 
 
+def test_keeping_an_object_that_a_request_has_created_is_a_gap(database: str) -> None:
+    async def run(execute: Callable[[bytes], object]) -> None:
+        stores = StoreSet()
+        stores.servers.append(PlacedStore("postgres", PostgresStore(database)))
+        try:
+            await stores.keep_schemas()
+            execute(b"CREATE TABLE migrated (id int)")
+            await stores.keep_schemas()
+            execute(b"CREATE TABLE tenant (id int PRIMARY KEY)")
+            await stores.read()
+            await stores.keep_schemas()
+            assert set(stores.gaps) == {"table public.tenant"}
+        finally:
+            await stores.servers[0].store.close()
+
+    with psycopg.connect(database, autocommit=True) as connection:
+        asyncio.run(run(connection.execute))
+
+
 @pytest.mark.parametrize("is_upstream", [False, True])
 def test_postgres_receives_the_committed_notifications(database: str, is_upstream: bool) -> None:
     schema = """

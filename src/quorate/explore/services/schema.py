@@ -4,7 +4,7 @@ A new object is compared and dropped. The search cannot put back an object that 
 gap.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from quorate.explore.common.data import DataEntry, EntryKind
@@ -34,8 +34,8 @@ def new_objects(kept: Schema, present: Schema) -> Schema:
     return {name: each for name, each in new.items() if each.parent not in new}
 
 
-def new_entries(kept: Schema, present: Schema) -> list[DataEntry]:
-    return [DataEntry(EntryKind.ROW, _RESOURCE, {"object": name}, ("object",)) for name in new_objects(kept, present)]
+def new_entries(names: Iterable[str]) -> list[DataEntry]:
+    return [DataEntry(EntryKind.ROW, _RESOURCE, {"object": name}, ("object",)) for name in names]
 
 
 def schema_gaps(kept: Schema, present: Schema) -> dict[str, str]:

@@ -92,6 +92,8 @@ class SqlStore(Store):
     def __init__(self) -> None:
         self._gaps: dict[str, str] = {}
         self._kept_schema: Schema | None = None
+        self._created: Collection[str] = ()
+        """The new objects that the latest ``read_schema`` has found after a run."""
 
     @property
     def gaps(self) -> Mapping[str, str]:
@@ -113,6 +115,11 @@ class SqlStore(Store):
     async def keep_schema(self) -> None:
         """Make the present objects permanent, because a snapshot may need them."""
         self._kept_schema = await self.schema()
+        for name in sorted(self._kept_schema.keys() & self._created):
+            self._gaps[name] = (
+                f"The creation of the {name} by a recorded request. It stays, because later requests may need it."
+            )
+        self._created = ()
 
     async def read_schema(self) -> list[DataEntry]:
         """Return an entry for each object that is new since ``keep_schema``, and note the other changes as gaps."""
@@ -122,11 +129,13 @@ class SqlStore(Store):
         if present is self._kept_schema:
             return []
         self._gaps.update(schema_gaps(self._kept_schema, present))
-        return new_entries(self._kept_schema, present)
+        self._created = new_objects(self._kept_schema, present)
+        return new_entries(self._created)
 
     async def drop_new_objects(self) -> None:
         if self._kept_schema is not None and (new := new_objects(self._kept_schema, await self.schema())):
             await self.execute(each.removal for each in new.values())
+        self._created = ()
 
     @abstractmethod
     async def catalog(self) -> Catalog:
