@@ -73,6 +73,10 @@ class Adapter(ABC, Generic[R]):
         """
         return b""
 
+    def substitute(self, message: bytes) -> bytes:
+        """Return what the server gets for the request that was just parsed, if that has no fault."""
+        return message
+
     @abstractmethod
     def parse(self, message: bytes) -> R | None:
         """Parse a request, or return None to let the message pass without tracking it.

@@ -7,8 +7,8 @@ In PostgreSQL's extended protocol, the commit happens only at the Sync message (
 fault therefore sends a Flush in its place, and sends the Sync after the pause. A simple Query is first translated to
 the extended protocol.
 
-For MySQL, the fault sends BEGIN before the statement, and COMMIT after the pause. That resets ``ROW_COUNT()``, so
-the adapter sets it again if the client asks for it.
+For MySQL, the fault sends BEGIN before the statement, and COMMIT after the pause. That resets ``ROW_COUNT()`` and
+the warnings. So the fault reads the warnings first, and the adapter brings back either if the client asks for it.
 """
 
 from collections.abc import Callable, Sequence
@@ -52,7 +52,7 @@ class HoldCommit(Hold):
         request = exchange.request
         if not isinstance(request, PostgresRequest):
             cast("MySqlRequest", request).on_executed = self._on_executed
-            super().before(link, exchange, mysql_wire.query("COMMIT"))
+            super().before(link, exchange, mysql_wire.query("SHOW WARNINGS") + mysql_wire.query("COMMIT"))
             return mysql_wire.query("BEGIN") + message
         count = sum(statement.command != "COMMIT" for statement in request.statements)
         if request.extended:
@@ -74,7 +74,8 @@ class HoldCommit(Hold):
 
     def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
         if not isinstance(exchange.request, PostgresRequest):
-            link.replace_response(exchange, "", mysql_wire.as_autocommitted(response))
+            skipped = cast("MySqlRequest", exchange.request).warning_packets
+            link.replace_response(exchange, "", mysql_wire.as_autocommitted(response, skipped))
         elif not exchange.request.extended:
             kept = [(kind, body) for kind, body in wire.messages(response) if kind not in _NOT_IN_SIMPLE_RESPONSE]
             link.replace_response(exchange, "", b"".join(wire.message(kind, body) for kind, body in kept))

@@ -155,6 +155,8 @@ class Interceptor:
             fault = self._policy.arrived(exchange)
             if fault is not None and can_fault:
                 message = fault.before(self, exchange, message)
+            elif can_fault:
+                message = self.adapter.substitute(message)
         if request.has_response or exchange.marked:
             self._pending.setdefault(request.id, deque()).append(exchange)
         elif request.operation:

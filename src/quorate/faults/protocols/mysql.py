@@ -8,6 +8,7 @@ The meaning of a packet depends on the packets before it. Each response is there
 receives the packets' bodies one at a time through ``send``.
 """
 
+import re
 import secrets
 import zlib
 from collections import deque
@@ -28,6 +29,7 @@ from quorate.faults.protocols.sql_request import PART_BYTES, SELECTORS, SqlReque
 from quorate.faults.request import RequestOutcome
 
 _WITH_TABLES: Final = ("SELECT", *CHANGES, "LOAD", "TRUNCATE", "LOCK", "CALL", "COMMIT", "XA_PREPARE")
+_SHOW_WARNINGS: Final = re.compile(r"\s*show\s+warnings(?P<limit>\s+limit\s[\d\s,]+)?[\s;]*", re.IGNORECASE)
 OPERATIONS: Final = (
     *_WITH_TABLES,
     *("BEGIN", "ROLLBACK", "SAVEPOINT", "RELEASE", "ROLLBACK_TO", "XA_START", "XA_END", "XA_COMMIT", "XA_ROLLBACK"),
@@ -87,8 +89,10 @@ class MySqlRequest(SqlRequest):
     on_executed: Callable[[bool], None] | None = None
     """The callback of ``HoldCommit``, which wraps the command in BEGIN and COMMIT.
 
-    If it is set, the adapter treats the three responses as one.
+    If it is set, the adapter treats all of these responses as one.
     """
+    warning_packets: int = 0
+    """The number of packets in the response to the SHOW WARNINGS of ``HoldCommit``."""
     is_question: bool = False
     has_long_data: bool = False
 
@@ -123,6 +127,8 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         """The value of ``ROW_COUNT()`` after the latest statement."""
         self._has_reset_row_count = False
         """Whether the COMMIT of ``HoldCommit`` has followed that statement."""
+        self._cleared_warnings: list[bytes] = []
+        """The rows of SHOW WARNINGS before that COMMIT."""
 
     # ---- Requests
 
@@ -143,6 +149,13 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         self._is_new = False
         self._awaited.append(MySqlRequest("", {}, is_question=True))
         return _WRITERS_QUERY
+
+    def substitute(self, message: bytes) -> bytes:
+        """After a held commit, answer SHOW WARNINGS with a query that selects the same rows."""
+        if not self._cleared_warnings:
+            return message
+        found = _SHOW_WARNINGS.fullmatch(message[wire.HEAD + 1 :].decode(errors="replace"))
+        return wire.query(_select_warnings(self._cleared_warnings) + (found["limit"] or "")) if found else message
 
     def _reads_row_count(self, message: bytes) -> bool:
         command, body = message[wire.HEAD], message[wire.HEAD + 1 :]
@@ -250,6 +263,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
             yield from self._results(request, request.statements)
             request.on_executed(self._session.has_changes)
             self._has_reset_row_count = self._row_count != 0
+            yield from self._warnings(request)
             if (body := (yield))[0] == wire.ERROR:
                 self._fail(request, Statement("COMMIT"), body)
             else:
@@ -280,10 +294,22 @@ class MySqlAdapter(Adapter[MySqlRequest]):
                 while count and not _ends_list((yield)):
                     pass
 
+    def _warnings(self, request: MySqlRequest) -> _Reader:
+        bodies = [(yield)]
+        if bodies[0][0] != wire.ERROR:
+            for _ in ("columns", "rows"):
+                bodies.append((yield))
+                while not _ends_list(bodies[-1]):
+                    bodies.append((yield))
+        request.warning_packets = len(bodies)
+        self._cleared_warnings = bodies[2 + bodies[0][0] : -1]  # The first packet has the number of columns.
+
     def _results(self, request: MySqlRequest, statements: Sequence[Statement]) -> _Reader:
         remaining, status = deque(statements), wire.MORE_RESULTS
         shapes: dict[str, None] = {}
         self._has_reset_row_count = False
+        if not all("warnings" in statement.names for statement in statements):
+            self._cleared_warnings = []
         while status & wire.MORE_RESULTS:
             statement = remaining.popleft() if remaining else Statement()
             body = yield
@@ -385,6 +411,15 @@ def _statement_with_row_count(count: int) -> str:
     items = f"CONCAT('[0', REPEAT(',0', {count - 1}), ']')"
     rows = f"SELECT n FROM JSON_TABLE({items}, '$[*]' COLUMNS (n FOR ORDINALITY)) AS items"
     return f"CREATE TEMPORARY TABLE mysql.quorate_{secrets.token_hex(8)} {rows}"
+
+
+def _select_warnings(rows: Sequence[bytes]) -> str:
+    selects = []
+    for row in map(BytesIO, rows):
+        level, code, text = (row.read(wire.read_length(row)) for _ in range(3))
+        level_sql, text_sql = (f"CONVERT(X'{value.hex()}' USING utf8mb4)" for value in (level, text))
+        selects.append(f"SELECT {level_sql} AS Level, {int(code)} AS Code, {text_sql} AS Message")
+    return " UNION ALL ".join(selects)
 
 
 def _ends_transaction(statement: Statement, error: str) -> bool:

@@ -89,9 +89,10 @@ def row_count(body: bytes) -> int:
     return int(matched[1]) if matched else read_length(BytesIO(body[1:]))
 
 
-def as_autocommitted(responses: bytes) -> bytes:
-    """Turn the responses to BEGIN, a statement and COMMIT into the response to that statement alone."""
-    _, *rows, last, commit = packets(responses)
+def as_autocommitted(responses: bytes, warning_packets: int) -> bytes:
+    """Turn the responses to BEGIN, a statement, SHOW WARNINGS and COMMIT into the response to that statement alone."""
+    _, *results, commit = packets(responses)
+    *rows, last = results[:-warning_packets]
     if commit[HEAD] == ERROR:
         return commit
     end = bytearray(last)

@@ -162,6 +162,19 @@ def test_a_held_commit_keeps_the_row_count(server: XaServer, statement: str, cou
         assert response.result(TIMEOUT_S)[1] == [(count,)]
 
 
+def test_a_held_commit_keeps_the_warnings(server: XaServer) -> None:
+    statements = ["insert ignore into orders (id) values (1), (1), ('ö')", "show warnings", "SHOW WARNINGS LIMIT 1"]
+    statements += ["select id from orders where id = 1", "show warnings"]
+    expected = send(server, Script(), statements)
+    assert [len(rows) for rows in expected if isinstance(rows, list)] == [0, 2, 1, 1, 0]
+    server.query("delete from orders")
+    with ThreadPoolExecutor() as threads:
+        response = threads.submit(send, server, policy := CommitHolder(), statements)
+        _, release = policy.held.get(timeout=TIMEOUT_S)
+        release()
+        assert response.result(TIMEOUT_S) == expected
+
+
 def test_a_trigger_writes_although_its_row_is_skipped(server: XaServer) -> None:
     server.query("create table keyed (id int primary key) select 1 as id")
     server.query(f"create trigger noted before insert on keyed for each row {INSERT}")
