@@ -87,3 +87,11 @@ def test_a_script_in_the_projects_files_is_not_a_librarys(path: str, is_foreign:
     (tmp_path / path).write_text('''"local id = " +\n "redis.call('INCR', KEYS[1])\\n" + "return id"''')
     assert library_data.is_foreign_script(tmp_path, lua_scripts.learn(SCRIPT.encode())) is is_foreign
     assert not library_data.is_foreign_script(tmp_path, "an unknown script")
+
+
+def test_the_project_is_read_once_for_all_known_scripts(tmp_path: Path) -> None:
+    own, foreign = lua_scripts.learn(b"return 'own script'"), lua_scripts.learn(b"return 'foreign script'")
+    (tmp_path / "own.lua").write_text("return 'own script'")
+    assert library_data.is_foreign_script(tmp_path, foreign)
+    (tmp_path / "own.lua").unlink()
+    assert not library_data.is_foreign_script(tmp_path, own)

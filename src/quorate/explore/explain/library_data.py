@@ -7,7 +7,6 @@ does not matter, so a difference in it is a doubt: see ``Tolerance.LIBRARY``.
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +20,9 @@ from quorate.explore.services import lua_scripts
 _SOURCE: Final = re.compile(r"\.(?:lua|py|java|kts?|scala|[cm]?[jt]s|go|rb|php|cs|rs|exs?|sh|xml|ya?ml|toml)$")
 _QUOTING: Final = re.compile(r"\\.|\W")
 """The characters of a script that may be different in a string literal."""
+
+_is_foreign: dict[tuple[Path, str], bool] = {}
+"""The result of ``is_foreign_script`` for each folder and hash."""
 
 
 def without_frames(events: Sequence[Event], entries: Iterable[DataEntry]) -> set[str]:
@@ -86,13 +88,22 @@ def of_scripts(
     return damaged - {change.entry.resource for change in changes if not is_bookkeeping(change)}
 
 
-@cache
 def is_foreign_script(folder: Path, digest: str) -> bool:
     """Return whether a script is known, and no source file of the project around a folder has its longest line."""
-    line = max((_QUOTING.sub("", line) for line in lua_scripts.sources.get(digest, "").split("\n")), key=len)
-    root = project_root(folder)
+    if digest in lua_scripts.sources and (folder, digest) not in _is_foreign:
+        # Reading a large project takes seconds, so look for all scripts at once.
+        lines = {
+            other: max((_QUOTING.sub("", line) for line in source.split("\n")), key=len)
+            for other, source in lua_scripts.sources.items()
+        }
+        absent = _absent_lines(project_root(folder), set(filter(None, lines.values())))
+        _is_foreign.update({(folder, other): line in absent for other, line in lines.items()})
+    return _is_foreign.get((folder, digest), False)
+
+
+def _absent_lines(root: Path, lines: set[str]) -> set[str]:
     for path in project_files(root, (), lambda path: bool(_SOURCE.search(path))):
         with suppress(OSError):
-            if line in _QUOTING.sub("", (root / path).read_text(errors="replace")):
-                return False
-    return bool(line)
+            text = _QUOTING.sub("", (root / path).read_text(errors="replace"))
+            lines = {line for line in lines if line not in text}
+    return lines
