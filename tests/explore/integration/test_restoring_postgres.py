@@ -1,5 +1,6 @@
 """After random statements and a restore, the server's own dump is as before, for small tables and for large ones."""
 
+import asyncio
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
@@ -7,6 +8,9 @@ from contextlib import suppress
 
 import psycopg
 import pytest
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
+from sqlalchemy import MetaData, NullPool, create_engine, make_url
 from tests.explore.support.restores import SEEDS, SIZES, check_restores
 from tests.support.clusters import running_cluster
 
@@ -71,11 +75,26 @@ def postgres_url() -> Iterator[str]:
 
 def pg_dump(url: str) -> Counter[str]:
     """Return the lines of a dump, without the sequences, which only ever advance."""
-    command = [f"{postgres.find()}/pg_dump", "--exclude-table-data=quorate_search.*", url]
+    command = [f"{postgres.find()}/pg_dump", url]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
     return Counter(
         line for line in lines if not line.startswith(("SELECT pg_catalog.setval", "\\restrict", "\\unrest"))
     )
+
+
+def test_a_migration_tool_does_not_see_the_log_of_a_large_table(postgres_url: str) -> None:
+    async def track() -> None:
+        store = PostgresStore(postgres_url)
+        await store.take_baselines()
+        await store.close()
+
+    engine = create_engine(make_url(postgres_url).set(drivername="postgresql+psycopg"), poolclass=NullPool)
+    with engine.begin() as connection:
+        connection.exec_driver_sql(f"CREATE TABLE items AS SELECT generate_series(1, {SIZES[1]}) AS id")
+    asyncio.run(track())
+    with engine.connect() as connection:
+        context = MigrationContext.configure(connection, opts={"include_schemas": True})
+        assert [table.name for _, table in compare_metadata(context, MetaData())] == ["items"]
 
 
 @pytest.mark.parametrize("size", SIZES)

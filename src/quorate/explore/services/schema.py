@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from quorate.explore.common.data import DataEntry, EntryKind
 
 OWN_SCHEMA: Final = "quorate_search"
-"""The schema with the logs of the large tables. The names of the search's triggers begin with it too."""
+"""MySQL's schema for the logs of the large tables. The names of the search's other objects begin with it."""
 _RESOURCE: Final = "(schema)"
 
 

@@ -5,7 +5,7 @@ from typing import Final
 from quorate.explore.services.schema import OWN_SCHEMA
 from quorate.explore.services.store import DECISION_LOG
 
-_USER_SCHEMA: Final = f"nspname !~ '^pg_' AND nspname NOT IN ('information_schema', '{OWN_SCHEMA}')"
+_USER_SCHEMA: Final = "nspname !~ '^pg_' AND nspname <> 'information_schema'"
 _IS_USER_ROUTINE: Final = "oid >= 16384 AND prolang > 13 AND proname <> 'pg_notify'"
 """Leaves out the routines in C, and the search's replacement for ``pg_notify``."""
 _CLASSES: Final = "pg_class class JOIN pg_namespace namespace ON namespace.oid = relnamespace"
@@ -140,7 +140,7 @@ COLUMNS: Final = f"""
     SELECT concat_ws(' ', relname, attname, format_type(atttypid, NULL), attnotnull)
     FROM {_CLASSES} JOIN pg_attribute ON class.oid = attrelid
     WHERE class.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't' AND attnum > 0 AND NOT attisdropped
-        AND nspname <> '{OWN_SCHEMA}'
+        AND {_USER_SCHEMA}
 """
 FOREIGN_KEYS: Final = """
     SELECT child.relname::text, parent.relname::text, confdeltype NOT IN ('a', 'r'), ARRAY(

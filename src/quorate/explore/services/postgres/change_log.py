@@ -17,16 +17,17 @@ from quorate.explore.services.postgres.tables import Cursor, Relation
 from quorate.explore.services.schema import OWN_SCHEMA
 
 _BATCH: Final = 5000
-_LOG: Final = Identifier(OWN_SCHEMA, "written_keys")
+_SCHEMA: Final = "information_schema"
+"""The schema of the log and of its functions. Migration tools skip it, even when they compare all schemas."""
+_LOG: Final = Identifier(_SCHEMA, f"{OWN_SCHEMA}_keys")
 _INSTALL: Final = SQL("""
-    CREATE SCHEMA IF NOT EXISTS {schema};
     CREATE UNLOGGED TABLE IF NOT EXISTS {log} (relation oid, key text);
     CREATE OR REPLACE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
         SET TimeZone FROM CURRENT SET DateStyle FROM CURRENT SET IntervalStyle FROM CURRENT
         SET extra_float_digits FROM CURRENT SET bytea_output FROM CURRENT SET search_path FROM CURRENT AS {body};
-    DROP TRIGGER IF EXISTS {schema} ON {table};
-    CREATE TRIGGER {schema} AFTER INSERT OR UPDATE OR DELETE ON {table} FOR EACH ROW EXECUTE FUNCTION {function}();
-    ALTER TABLE {table} ENABLE ALWAYS TRIGGER {schema}
+    DROP TRIGGER IF EXISTS {trigger} ON {table};
+    CREATE TRIGGER {trigger} AFTER INSERT OR UPDATE OR DELETE ON {table} FOR EACH ROW EXECUTE FUNCTION {function}();
+    ALTER TABLE {table} ENABLE ALWAYS TRIGGER {trigger}
 """)
 """The function has the store's settings, because the text of a key must not depend on the application's session."""
 _BODY: Final = SQL("""
@@ -72,8 +73,8 @@ async def install(cursor: Cursor, table: Relation) -> None:
     """Begin to log the writes to a table, unless it is a view."""
     if not table.is_view:
         body = _BODY.format(log=_LOG, old=_key(table, "old"), new=_key(table, "new")).as_string(cursor)
-        function = Identifier(OWN_SCHEMA, f"log_{table.oid}")
-        names = {"schema": Identifier(OWN_SCHEMA), "log": _LOG, "function": function, "table": table.identifier}
+        function = Identifier(_SCHEMA, f"{OWN_SCHEMA}_{table.oid}")
+        names = {"trigger": Identifier(OWN_SCHEMA), "log": _LOG, "function": function, "table": table.identifier}
         await cursor.execute(_INSTALL.format(body=body, **names))
 
 
