@@ -277,6 +277,28 @@ def test_relying_on_the_order_of_a_large_table_is_a_gap(database: str, order: st
         asyncio.run(run(connection.execute))
 
 
+@pytest.mark.parametrize(("size", "reordered"), [(5, set()), (900, {"notes"})])
+def test_a_small_table_gets_its_order_back_or_counts_as_reordered(
+    database: str, size: int, reordered: set[str]
+) -> None:
+    async def run(connection: psycopg.Connection[tuple[object, ...]]) -> None:
+        rows = f"SELECT id, repeat('x', id * 37 % 200) FROM generate_series(1, {size}) id"
+        connection.execute(f"CREATE TABLE notes WITH (autovacuum_enabled = false) AS {rows}".encode())
+        store = PostgresStore(database)
+        try:
+            saved, order = await store.save(), connection.execute("SELECT id FROM notes").fetchall()
+            for _ in range(5):
+                connection.execute("UPDATE notes SET id = id WHERE id = 2")
+                await store.restore(saved)
+                assert store.reordered_tables or connection.execute("SELECT id FROM notes").fetchall() == order
+            assert set(store.reordered_tables) == reordered
+        finally:
+            await store.close()
+
+    with psycopg.connect(database, autocommit=True) as connection:
+        asyncio.run(run(connection))
+
+
 def test_alter_system_is_a_gap(database: str) -> None:
     store = PostgresStore(database)
 

@@ -1,6 +1,6 @@
 """Decides whether two equal fault-free runs differ because a query has found other rows in the same data.
 
-A restore moves the rows of a large PostgreSQL table, so this can happen to a query without a unique ORDER BY. Such a
+A restore may move the rows of a PostgreSQL table, so this can happen to a query without a unique ORDER BY. Such a
 difference must not pass for noise, because its mask would also hide wrong values.
 """
 

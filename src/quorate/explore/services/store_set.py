@@ -55,8 +55,8 @@ class StoreSet:
             gaps[f"database {name}"] = f"The runs after the application had created the database {name}, which stays."
         for name in sorted(self._order_dependent):
             gaps[f"order of {name}"] = (
-                f"The rows of {name}, because equal runs have used different ones. The search does not restore the "
-                "order of a large table, so let the query choose its rows with ORDER BY and a unique column."
+                f"The rows of {name}, because equal runs have used different ones. The search cannot restore the "
+                "order of this table, so let the query choose its rows with ORDER BY and a unique column."
             )
         return gaps
 

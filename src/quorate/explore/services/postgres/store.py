@@ -158,7 +158,7 @@ class PostgresStore(SqlStore):
             entries = []
             for table, rows in (await tables.read(cursor, small)).items():
                 resource, primary_key = table.resource, table.primary_key
-                entries += [tables.entry(resource, primary_key, row) for row in rows]
+                entries += [tables.entry(resource, primary_key, row) for row in sorted(rows)]
             return joined([entries, *[await _entries(cursor, table, tracked) for table, tracked in large.items()]])
 
     async def _tables(self, cursor: Cursor) -> Sequence[Relation]:
@@ -268,12 +268,16 @@ class PostgresStore(SqlStore):
                     await change_log.install(cursor, table)
 
     async def _restore_small(self, cursor: Cursor, small: Sequence[Relation], contents: Contents) -> None:
-        """Load each changed table whole, which also puts its rows back into their order."""
+        """Load each changed table whole, even if an UPDATE has only moved a row."""
         unknown = []
         for table, rows in (await tables.read(cursor, small)).items():
             content, known = contents.get(table.resource, b""), self._known.get(table.resource, _EMPTY)
+            if table.resource in self._reordered and sorted(rows) == sorted(known.rows):
+                rows = known.rows  # Another load would only shuffle the rows again.
             if _Version(content, rows) not in (known, _EMPTY):
                 await tables.load(cursor, table, content)
+                if table.resource not in self._reordered and await tables.is_out_of_order(cursor, table, content):
+                    self._reordered.add(table.resource)
                 if content and content != known.content:
                     unknown.append(table.oid)
         if unknown:

@@ -94,13 +94,13 @@ def _select_all(tables: tuple[Relation, ...]) -> bytes:
 
 
 async def read(cursor: Cursor, tables: Sequence[Relation]) -> dict[Relation, list[str]]:
-    """Return the rows of each table as JSON. One statement reads them all, so they are from one moment."""
+    """Return the rows of each table as JSON, in their order. One statement reads them all at one moment."""
     rows: list[list[str]] = [[] for _ in tables]
     if tables:
         await cursor.execute(_select_all(tuple(tables)))
         for index, row in await cursor.fetchall():
             rows[index].append(row)
-    return {table: sorted(found) for table, found in zip(tables, rows, strict=True)}
+    return dict(zip(tables, rows, strict=True))
 
 
 async def dump(cursor: Cursor, table: Relation) -> bytes:
@@ -121,6 +121,14 @@ async def load(cursor: Cursor, table: Relation, content: bytes) -> None:
             columns = SQL(", ").join(map(Identifier, json.loads(header)))
             async with cursor.copy(SQL("COPY {} ({}) FROM STDIN").format(table.identifier, columns)) as copy:
                 await copy.write(data)
+
+
+async def is_out_of_order(cursor: Cursor, table: Relation, content: bytes) -> bool:
+    """Return whether ``load`` has put rows into free space before their predecessors."""
+    if content in (b"", _UNPOPULATED) or table.schema == "pg_catalog":
+        return False
+    present = await dump(cursor, table._replace(is_populated=True))
+    return present != content and sorted(present.splitlines()) == sorted(content.splitlines())
 
 
 async def clear(cursor: Cursor, table: Relation) -> None:
