@@ -143,6 +143,15 @@ def test_python(tmp_path: Path, main: str, lines: list[int]) -> None:
         assert [(frame.path, frame.line) for frame in site.frames][: len(lines)] == [("app.py", n) for n in lines]
 
 
+def test_a_statement_of_a_package_gets_the_line_that_calls_the_driver(tmp_path: Path) -> None:
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages/jobs.py").write_text(START + "get()")
+    with blocked(tmp_path, [sys.executable, "site-packages/jobs.py"]) as site:
+        assert site is not None
+        assert site.is_of_library
+        assert [frame[:3] for frame in site.package_frames] == [("jobs.py", 4, "get"), ("jobs.py", 7, "<module>")]
+
+
 def test_the_code_that_starts_an_event_loop_is_not_the_caller_of_its_tasks(tmp_path: Path) -> None:
     """A driver may send from a task of its own. While that task runs, its thread must not count as a second sender."""
     (tmp_path / "app.py").write_text(START + "async def task(): get()\nasyncio.run(task())")
@@ -313,3 +322,8 @@ def test_the_jvm(tmp_path: Path) -> None:
         with blocked(tmp_path, ["java", f"-Dtimeout={timeout}", "-cp", "target", "shop.Shop"], connections=2) as site:
             assert site is not None
             assert [frame[:3] for frame in site.frames] == [("shop/Shop.java", 6, "Shop.main")]
+    (tmp_path / "shop/Shop.java").unlink()
+    with blocked(tmp_path, ["java", "-Dtimeout=0", "-cp", "target", "shop.Shop"], connections=2) as site:
+        assert site is not None
+        assert site.is_of_library
+        assert [frame[:3] for frame in site.package_frames] == [("Shop.java", 6, "shop.Shop.main")]

@@ -14,7 +14,7 @@ from quorate.explore.services import lua_scripts
 from quorate.explore.stacks.frames import CallSite, Frame
 from quorate.faults.request import Request, RequestOutcome
 
-OWN, LIBRARY = CallSite((Frame("app.py", 1, "pay"),)), CallSite(())
+OWN, LIBRARY = CallSite((Frame("app.py", 1, "pay"),)), CallSite((), package_frames=(Frame("sessions.py", 1, "save"),))
 SCRIPT = "local id = redis.call('INCR', KEYS[1])\nreturn id"
 
 
@@ -38,10 +38,11 @@ def change(text: str) -> Change:
         ([write("orders", OWN), write("session", LIBRARY)], "changed session", True),
         ([write("orders", OWN), write("session", LIBRARY), write("session", OWN)], "changed session", False),
         ([write("orders", OWN), write("session")], "changed session", False),
+        ([write("orders", OWN), write("session", LIBRARY._replace(may_lack_callers=True))], "changed session", False),
         ([write("orders", LIBRARY)], "changed orders", False),
         ([write("orders", OWN), write("events", LIBRARY)], "missing events", False),
     ],
-    ids=["a library", "the project too", "no stack", "no frame anywhere", "a message"],
+    ids=["a library", "the project too", "no stack", "lost callers", "no frame anywhere", "a message"],
 )
 def test_writes_without_a_frame_of_the_project(writes: Sequence[Event], damage: str, is_excused: bool) -> None:
     assert bool(library_data.without_frames(writes, [change(damage).entry])) is is_excused

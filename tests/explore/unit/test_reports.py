@@ -104,6 +104,23 @@ def test_a_finding_shows_its_line_and_the_fix_for_its_framework() -> None:
     assert (reported["ruleId"], reported["locations"]) == ("lost_update", [{"physicalLocation": location}])
 
 
+@pytest.mark.parametrize("frame", [FRAMES[0], Frame("Sql.java", 7, "org.jobs.Sql.update")], ids=["source", "jar"])
+def test_a_line_in_a_package_is_marked_and_is_no_location(frame: Frame) -> None:
+    def result_with(site: CallSite) -> Result:
+        return Result("shop", findings=[Finding(1, replace(wrong(STALE), events=[replace(COMMIT, site=site)]))])
+
+    result = result_with(CallSite((), package_frames=(frame,)))
+    place = f"{frame.path}:7 in {frame.function} (installed package)"
+    assert text.finding(result.findings[0]).count(place) == 2
+    assert f"  Code      {place}\n" in text.finding(result.findings[0])
+    assert place in html.render([result])
+    [finding] = json.loads(json_report.render(result))["findings"]
+    assert (finding["location"], finding["package_location"]["path"]) == (None, frame.path)
+    assert (finding["steps"][0]["stack"], finding["steps"][0]["package_stack"]) == ([], [finding["package_location"]])
+    assert sarif.render(result) == sarif.render(result_with(CallSite(())))
+    assert result.findings[0].outcome.faulty_frames == []
+
+
 def test_the_steps_without_a_part_in_the_bug_are_folded() -> None:
     reads = [Event("web", "postgres", "SELECT 1")] * 5
     steps = text.excerpt([COMMIT, *reads, replace(COMMIT, fault="")])

@@ -4,36 +4,27 @@ The sender is the thread or task that is waiting for the statement's connection.
 Kafka's, leave that wait to a thread of their own. The sender is then inside a driver of the statement's service, and
 was not already waiting there when the previous statement arrived. If that is true of several threads, or of none, the
 statement gets no line, because a wrong line would mislead.
+
+A Node.js process knows its unanswered calls, so it is asked which of them fit the statement.
 """
 
 import re
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from quorate.explore.application.events import Operation
 from quorate.explore.application.idle import cpu_time, is_idle
 from quorate.explore.services import SQL_SERVICES
-from quorate.explore.stacks.frames import CallSite, Stack, Thread
-from quorate.explore.stacks.processes import stacks_of
+from quorate.explore.stacks.frames import CallSite, Stack, Statement, Thread
+from quorate.explore.stacks.packages import DRIVERS
+from quorate.explore.stacks.processes import node_stacks_of, stacks_of
 from quorate.explore.stacks.project import SourceFiles
 from quorate.explore.stacks.sockets import Ports, SocketWaits
+from quorate.servers.sentinel.protocol.resp import ProtocolError, ReplyParser
 
-_HTTP: Final = (
-    r"http\.client|httpcore|aiohttp\.client|sun\.net\.www|jdk\.internal\.net\.http|org\.apache\.h(?:c|ttp)|okhttp3"
-)
-_DRIVERS: Final = {
-    "postgres": r"psycopg2?|asyncpg|pg8000|org\.postgresql",
-    "mysql": r"pymysql|MySQLdb|aiomysql|mysql\.connector|com\.mysql|org\.mariadb",
-    "redis": r"redis|valkey|io\.lettuce|org\.redisson",
-    "kafka": r"kafka|aiokafka|org\.apache\.kafka",
-    "zookeeper": r"kazoo|org\.apache\.zookeeper",
-    "consul": _HTTP,
-    "http": _HTTP,
-    "smtp": r"smtplib|aiosmtplib|com\.sun\.mail|org\.eclipse\.angus",
-}
-"""Patterns for the packages of each service's drivers."""
 _CALLS_INTO_C: Final = {
     "postgres": re.compile(r"\.(?:execute|executemany|commit)\("),
     "mysql": re.compile(r"\.commit\("),
@@ -51,7 +42,7 @@ class Locator:
 
     Args:
         pids: Returns the ids of the copy's processes.
-        sockets: The folder of the Python hook.
+        sockets: The folder of the hooks' sockets.
         sources: The files of the project.
     """
 
@@ -72,6 +63,10 @@ class Locator:
 
         ``ports`` are those of the statement's connection, if they are known.
         """
+        statement = _described(operation, ports)
+        if calls := self._ask(lambda pid: node_stacks_of(pid, self._sockets, statement)):
+            # A callback or a timer begins a new stack, so the absence of the user's code proves nothing.
+            return _agreed([self._sources.call_site(call)._replace(may_lack_callers=True) for call in calls])
         ports = ports if _may_read_own_response(operation) else None
         waits = self._wait_for_sender(ports)
         service, stacks = operation.point.service, self._stacks()
@@ -85,8 +80,9 @@ class Locator:
         self._senders |= {stack.thread: operation for stack in candidates}
         sites = {self._sources.call_site(stack) for stack in candidates}
         if service not in SQL_SERVICES and not is_certain:  # These drivers also have threads of their own.
-            sites = {site for site in sites if site.frames}
-        return sites.pop() if len(sites) == 1 else None
+            guesses = [site._replace(may_lack_callers=True) for site in sites if site.package_frames]
+            return _agreed([site for site in sites if site.frames] or guesses)
+        return _agreed(sites)
 
     def _wait_for_sender(self, ports: Ports | None) -> dict[Thread, Ports]:
         """Let the sender reach the line at which it waits, and return the connections for which threads are waiting.
@@ -103,9 +99,12 @@ class Locator:
             time.sleep(_WAIT_INTERVAL)
 
     def _stacks(self) -> set[Stack]:
+        return self._ask(lambda pid: stacks_of(pid, self._sockets))
+
+    def _ask(self, question: Callable[[int], list[Stack]]) -> set[Stack]:
         try:
             if self._is_responsive:
-                return {stack for pid in self._pids() for stack in stacks_of(pid, self._sockets)}
+                return {stack for pid in self._pids() for stack in question(pid)}
         except OSError:
             self._is_responsive = False  # Each further attempt could delay the run by a timeout.
         return set()
@@ -116,9 +115,9 @@ class Locator:
         return stack not in self._previous or (latest is not None and latest.has_ended)
 
     def _is_in_driver(self, stack: Stack, service: str) -> bool:
-        if service not in _DRIVERS or not stack.frames:
+        if service not in DRIVERS or not stack.frames:
             return False
-        driver = re.compile(rf"(?:{_DRIVERS[service]})(?:\.|$)")
+        driver = re.compile(rf"(?:{DRIVERS[service]})(?:\.|$)")
         functions = [frame.function.rpartition(".")[2] for frame in stack.frames if driver.match(frame.module)]
         if functions:
             # A pool replaces a broken connection in its own thread, just when the application sends its next statement.
@@ -126,6 +125,26 @@ class Locator:
         innermost, call = stack.frames[0], _CALLS_INTO_C.get(service)
         is_python = innermost.file.endswith(".py")
         return bool(call and is_python and call.search(self._sources.line(Path(innermost.file), innermost.line)))
+
+
+def _agreed(sites: Collection[CallSite]) -> CallSite | None:
+    """Return the site of the possible senders, as far as they all have the same one."""
+    for distinct in (set(sites), {site._replace(package_frames=()) for site in sites}):
+        if len(distinct) == 1:
+            return distinct.pop()
+    return None
+
+
+def _described(operation: Operation, ports: Ports | None) -> Statement:
+    service, request = operation.point.service, operation.request
+    subjects = [name for selector in ("key", "topic", "path") for name in request.names.get(selector, ())]
+    values = None
+    if service == "redis" and request.capture:
+        with suppress(ProtocolError):
+            match ReplyParser().feed(request.capture.sent):
+                case [[_, *arguments]]:
+                    values = [value.decode(errors="replace") for value in arguments if isinstance(value, bytes)]
+    return Statement(service, ports.client if ports else None, request.operation, "".join(subjects[:1]), values)
 
 
 def _may_read_own_response(operation: Operation) -> bool:

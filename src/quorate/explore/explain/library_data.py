@@ -35,7 +35,7 @@ def without_frames(events: Sequence[Event], entries: Iterable[DataEntry]) -> set
 def ends_before_project(events: Sequence[Event]) -> bool:
     """Return whether a run has statements of a library, but no write of the project, as after an early fault."""
     sites = [event.operation.site for event in events if event.operation and event.operation.site]
-    return not _names_by_writer(events)[0] and not all(site.frames for site in sites)
+    return not _names_by_writer(events)[0] and any(site.is_of_library for site in sites)
 
 
 def is_library_queue(events: Sequence[Event], queues: Collection[str], is_foreign: Callable[[str], bool]) -> bool:
@@ -53,7 +53,7 @@ def _names_by_writer(events: Sequence[Event]) -> tuple[set[str], set[str]]:
     accesses = [Access(0, event, event.operation, is_executed=False) for event in events if event.operation]
     located = [(access.point.names, access.operation.site) for access in accesses if access.writes]
     own = {name for names, site in located if site and site.frames for name in names}
-    return own, {name for names, site in located if own and site and not site.frames for name in names}
+    return own, {name for names, site in located if own and site and site.is_of_library for name in names}
 
 
 def _is_foreign_write(access: Access, is_foreign: Callable[[str], bool]) -> bool:

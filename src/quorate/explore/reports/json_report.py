@@ -37,12 +37,14 @@ def render(result: Result) -> str:
 
 def _finding(finding: Finding) -> dict[str, object]:
     outcome, blamed = finding.outcome, text.blamed_frame(finding.outcome)
+    installed = text.blamed_package_frame(outcome)
     return {
         "number": finding.number,
         "rank": outcome.severity.value,
         "severity": outcome.severity.name.lower(),
         "anomaly": outcome.cause.anomaly.name.lower(),
         "location": _frame(blamed) if blamed else None,
+        "package_location": _frame(installed) if installed else None,
         "title": text.title(finding),
         "fix": fix_for(outcome),
         "recovery": outcome.recovery,
@@ -108,6 +110,7 @@ def _step(event: Event) -> dict[str, object]:
         "fault": event.fault or None,
         "role": event.role.name.lower() if event.role else None,
         "stack": [_frame(frame) for frame in event.site.frames] if event.site else [],
+        "package_stack": [_frame(frame) for frame in event.site.package_frames] if event.site else [],
     }
 
 

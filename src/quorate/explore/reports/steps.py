@@ -13,7 +13,7 @@ from quorate.explore.reports import statements
 from quorate.explore.reports.values import Formatter, shortened
 from quorate.explore.secrets import Secrets
 from quorate.explore.services import lua_scripts, messages
-from quorate.explore.stacks.frames import CallSite
+from quorate.explore.stacks.frames import CallSite, Frame
 from quorate.faults.adapter import MALFORMED
 from quorate.faults.capture import CAPTURE_MAX, Capture
 from quorate.servers.kafka.protocol import batches, decode_request, read_header
@@ -58,11 +58,12 @@ def _masked_site(event: Event, secrets: Secrets) -> CallSite | None:
     site = event.operation.site if event.operation and event.role else None
     if site is None:
         return None
-    frames = [
-        frame._replace(excerpt=tuple((number, secrets.mask_code(line)[:_LENGTH_MAX]) for number, line in frame.excerpt))
-        for frame in site.frames
-    ]
-    return site._replace(frames=tuple(frames))
+
+    def masked(frame: Frame) -> Frame:
+        excerpt = tuple((number, secrets.mask_code(line)[:_LENGTH_MAX]) for number, line in frame.excerpt)
+        return frame._replace(excerpt=excerpt)
+
+    return site._replace(frames=tuple(map(masked, site.frames)), package_frames=tuple(map(masked, site.package_frames)))
 
 
 def _values(event: Event, formatter: Formatter) -> tuple[str, str]:

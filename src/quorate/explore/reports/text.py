@@ -38,16 +38,24 @@ class Mark(NamedTuple):
     frames: Sequence[Frame]
     is_blamed: bool
     error: str
+    package_frames: Sequence[Frame]
+
+    @property
+    def places(self) -> list[tuple[Frame, str]]:
+        """The frames to show, innermost first, each with its heading."""
+        frames = self.frames or self.package_frames
+        headings = [tr("called from {place}", place=place(caller)) for caller in frames[1:]]
+        innermost = [place(frame) if self.frames else _package_place(frame) for frame in frames[:1]]
+        return list(zip(frames, innermost + headings, strict=True))
 
 
 def finding(found: Finding, *, is_short: bool = False) -> str:
     """Return a finding, as it is printed when it is confirmed."""
     outcome = found.outcome
     routes = [f"{route}: {', '.join(resources)}" for route, resources in damage_by_route(found).items()]
-    blamed = blamed_frame(outcome)
     sections = {
         tr("Rank"): rank(found),
-        tr("Code"): place(blamed) if blamed else "",
+        tr("Code"): blamed_place(outcome),
         tr("Routes"): "\n".join(routes) if len(routes) > 1 else "",
         tr("Fault"): str(outcome),
         tr("Actions"): action_results(outcome),
@@ -114,8 +122,9 @@ def marks(outcome: ExperimentOutcome) -> list[Mark]:
     for event in outcome.events:
         if event.role:
             sentence = tr(event.role.value, actor=event.request or event.sender)
-            frames = event.site.frames if event.site else ()
-            found.append(Mark(len(found) + 1, sentence, _statement(event), frames, event.is_blamed, event.error))
+            frames, installed = (event.site.frames, event.site.package_frames) if event.site else ((), ())
+            number = len(found) + 1
+            found.append(Mark(number, sentence, _statement(event), frames, event.is_blamed, event.error, installed))
     return found
 
 
@@ -123,6 +132,24 @@ def blamed_frame(outcome: ExperimentOutcome) -> Frame | None:
     """Return the line to look at first. It is that of the blamed statement, if that one has a line."""
     others = [mark.frames[0] for mark in marks(outcome) if mark.frames]
     return next(iter(outcome.faulty_frames or others), None)
+
+
+def blamed_package_frame(outcome: ExperimentOutcome) -> Frame | None:
+    """Return the line to look at in an installed package, if no statement of the cause has a line in the project."""
+    blamed_first = sorted(marks(outcome), key=lambda mark: not mark.is_blamed)
+    frames = [mark.package_frames[0] for mark in blamed_first if mark.package_frames]
+    return frames[0] if frames and not blamed_frame(outcome) else None
+
+
+def blamed_place(outcome: ExperimentOutcome) -> str:
+    if installed := blamed_package_frame(outcome):
+        return _package_place(installed)
+    blamed = blamed_frame(outcome)
+    return place(blamed) if blamed else ""
+
+
+def _package_place(frame: Frame) -> str:
+    return tr("{place} (installed package)", place=place(frame))
 
 
 def place(frame: Frame) -> str:
@@ -133,10 +160,10 @@ def _mark_lines(mark: Mark, *, is_short: bool) -> list[str]:
     details = [shortened(mark.statement, _PROSE_WIDTH)] if is_short else []
     if is_short and mark.error:
         details.append(f"  => error: {mark.error}")
-    if mark.frames:
-        innermost, *callers = mark.frames
-        details += [place(innermost), f"  {shortened(innermost.code, _PROSE_WIDTH)}"]
-        details += [tr("called from {place}", place=place(caller)) for caller in callers]
+    for index, (frame, heading) in enumerate(mark.places):
+        details.append(heading)
+        if index == 0 and frame.code:
+            details.append(f"  {shortened(frame.code, _PROSE_WIDTH)}")
     return [f"{mark.number} {mark.sentence}", *(f"    {line}" for line in details)]
 
 

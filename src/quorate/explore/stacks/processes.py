@@ -3,6 +3,7 @@
 The calls block for some milliseconds, and that is intended: the proxies pass no statement in the meantime.
 """
 
+import json
 import os
 import re
 import signal
@@ -13,10 +14,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from quorate.explore.stacks.frames import RawFrame, Stack, Thread
+from quorate.explore.stacks.frames import RawFrame, Stack, Statement, Thread
 from quorate.runtime.process.syscalls import process_status, read_procfs
 
 _HOOK: Final = Path(__file__).with_name("hook")
+_NODE_HOOK: Final = Path(__file__).with_name("node") / "hook.cjs"
 _TIMEOUT: Final = 2.0
 _ATTACH_INTERVAL: Final = 0.005
 _JAVA_FRAME: Final = re.compile(r"^\tat ([\w.$]+)\.([\w$<>]+)\((?:[^/)\n]*/)*([^:)\n]*):?(\d*)\)", re.MULTILINE)
@@ -25,9 +27,10 @@ _CAUGHT_SIGNALS: Final = 31
 
 
 def with_hook(environment: Mapping[str, str], folder: Path) -> dict[str, str]:
-    """Return an environment in which each Python process serves its stacks on a socket in ``folder``."""
+    """Return an environment in which each process of Python or Node.js serves its stacks on a socket in ``folder``."""
     path = os.pathsep.join(filter(None, [str(_HOOK), environment.get("PYTHONPATH", "")]))
-    return {**environment, "PYTHONPATH": path, "QUORATE_STACKS": str(folder)}
+    options = f"--require {json.dumps(str(_NODE_HOOK), ensure_ascii=False)} {environment.get('NODE_OPTIONS', '')}"
+    return {**environment, "PYTHONPATH": path, "NODE_OPTIONS": options.strip(), "QUORATE_STACKS": str(folder)}
 
 
 def stacks_of(pid: int, folder: Path) -> list[Stack]:
@@ -37,6 +40,22 @@ def stacks_of(pid: int, folder: Path) -> list[Stack]:
     with suppress(FileNotFoundError, ConnectionRefusedError):
         return _python_stacks(pid, _ask(folder / str(pid), b""))
     return []
+
+
+def node_stacks_of(pid: int, folder: Path, statement: Statement) -> list[Stack]:
+    """Return the stacks of the calls that may have sent a statement, if the process is Node.js. Raises OSError."""
+    try:
+        answer = _ask(folder / f"{pid}.node", json.dumps(statement._asdict()).encode() + b"\n")
+    except (FileNotFoundError, ConnectionRefusedError):
+        return []
+    return [
+        Stack(Thread(pid, pid), tuple(RawFrame(_node_module(file), file, line, name) for file, line, name in rows))
+        for rows in json.loads(answer or "[]")
+    ]
+
+
+def _node_module(file: str) -> str:
+    return file.rpartition("/node_modules/")[2] if "/node_modules/" in file else ""
 
 
 def remove_attach_socket(pid: int) -> None:

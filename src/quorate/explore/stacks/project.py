@@ -1,4 +1,4 @@
-"""Tells the user's own frames from those of libraries, and reads their lines from the project's files."""
+"""Tells the user's own frames from those of libraries, and reads their lines from their files."""
 
 import os
 import re
@@ -10,10 +10,13 @@ from pathlib import Path
 from typing import Final
 
 from quorate.explore.stacks.frames import CallSite, Frame, Framework, RawFrame, Stack
+from quorate.explore.stacks.packages import is_plumbing
 
 _FRAMES_MAX: Final = 3
 _LINES_AROUND: Final = 4
 _INSTALLED: Final = re.compile(r"/(?:site-packages|dist-packages|lib/python\d[\d.]*)/")
+_PACKAGE_PATH: Final = re.compile(r".*/(?:site-packages|dist-packages|node_modules)/(.+)")
+_SCRIPT: Final = re.compile(r"\.[cm]?[jt]sx?$")
 _NOT_SOURCES: Final = ("node_modules", "target", "build", "venv")
 _DISPATCHERS: Final = (
     "asyncio.base_events",
@@ -24,10 +27,15 @@ _DISPATCHERS: Final = (
     "celery.app.trace",
     "org.springframework.web.servlet.",
     "org.apache.catalina.",
+    "express/lib/router/",
+    "router/lib/",
+    "koa-compose/",
 )
 """The modules that call a handler or a task. The user's frames beyond them only pass a request on, or start a loop."""
 _PROCEED: Final = "org.springframework.aop.aspectj.MethodInvocationProceedingJoinPoint"
 """The class through which the user's aspect passes a call on."""
+_AWAITS_NEXT: Final = re.compile(r"\bawait next\(\)")
+"""The line at which a middleware of Node.js passes a request on. An asynchronous stack omits the dispatcher."""
 _CALLS_BASE_CLASS: Final = re.compile(r"\bsuper(?:\([^)]*\))?\.")
 _SPRING_PROXY: Final = re.compile(r"([\w.]+)\$\$(?:Spring|EnhancerBySpring)CGLIB\$\$\w+")
 
@@ -41,19 +49,24 @@ class SourceFiles:
 
     def call_site(self, stack: Stack) -> CallSite:
         own: list[Frame] = []
+        installed: list[Frame] = []
         modules: list[str] = []
         for raw in stack.frames:
             if raw.module.startswith(_DISPATCHERS):
                 break
             frame = None if modules[-1:] == [_PROCEED] else self._own_frame(raw)
+            if frame and _SCRIPT.search(frame.path) and _AWAITS_NEXT.search(frame.code):
+                break
             # A proxy or a view stands for its code only if no frame of that code has been seen.
             if frame and (raw.line or not own):
                 own.append(frame)
+            elif not own and len(installed) < _FRAMES_MAX and (frame := self._package_frame(raw)):
+                installed.append(frame)
             modules.append(raw.module)
         if len(own) > 1 and _CALLS_BASE_CLASS.search(own[0].code):
             del own[0]  # This overrides a method such as ``save``, and its caller has decided to write.
         frameworks = {known for known in Framework for module in modules if module.startswith(known.value)}
-        return CallSite(tuple(own[:_FRAMES_MAX]), frozenset(frameworks))
+        return CallSite(tuple(own[:_FRAMES_MAX]), frozenset(frameworks), () if own else tuple(installed))
 
     def line(self, path: Path, number: int) -> str:
         return "".join(self._lines(path)[number - 1 : number])
@@ -64,6 +77,8 @@ class SourceFiles:
         if raw.file.endswith(".py"):
             path, function = self._python_file(raw), raw.function.rpartition("<locals>.")[2]
             declaration = rf"^\s*class {re.escape(function)}\b"
+        elif _SCRIPT.search(raw.file):
+            path, function, declaration = None if raw.module else self._in_project(raw.file), raw.function, ""
         else:
             method = re.sub(r"lambda\$(\w+)\$\d+", r"\1", raw.function)
             path, function = self._java_file(raw), f"{raw.module.rpartition('.')[2]}.{method}"
@@ -74,13 +89,28 @@ class SourceFiles:
         numbers = [raw.line] if raw.line else [number for number, text in lines if re.match(declaration, text)]
         if len(numbers) != 1 or numbers[0] > len(lines):
             return None
-        excerpt = lines[max(0, numbers[0] - 1 - _LINES_AROUND) : numbers[0] + _LINES_AROUND]
-        return Frame(path.relative_to(self._root).as_posix(), numbers[0], function, tuple(excerpt))
+        return Frame(path.relative_to(self._root).as_posix(), numbers[0], function, self._excerpt(path, numbers[0]))
+
+    def _package_frame(self, raw: RawFrame) -> Frame | None:
+        if not raw.line or is_plumbing(raw.module):
+            return None
+        if found := _PACKAGE_PATH.fullmatch(raw.file):
+            function = raw.function.rpartition("<locals>.")[2]
+            return Frame(found[1], raw.line, function, self._excerpt(Path(raw.file), raw.line))
+        is_in_jar = raw.file.endswith((".java", ".kt", ".scala")) and self._java_file(raw) is None
+        return Frame(raw.file, raw.line, f"{raw.module}.{raw.function}") if is_in_jar else None
+
+    def _excerpt(self, path: Path, number: int) -> tuple[tuple[int, str], ...]:
+        first = max(1, number - _LINES_AROUND)
+        return tuple(enumerate(self._lines(path)[first - 1 : number + _LINES_AROUND], first))
 
     def _python_file(self, raw: RawFrame) -> Path | None:
         if _INSTALLED.search(raw.file) or raw.module.partition(".")[0] == "quorate":
             return None
-        path = Path(raw.file).resolve()
+        return self._in_project(raw.file)
+
+    def _in_project(self, file: str) -> Path | None:
+        path = Path(file).resolve()
         return path if path.is_relative_to(self._root) else None
 
     def _java_file(self, raw: RawFrame) -> Path | None:
