@@ -310,6 +310,16 @@ connect()
         assert site is None
 
 
+def test_a_package_that_waits_for_the_drivers_own_thread_is_shown_but_is_no_evidence(tmp_path: Path) -> None:
+    (tmp_path / "site-packages").mkdir()
+    program = 'import sys, kazoo.client\nkazoo.client.KazooClient(f"127.0.0.1:{sys.argv[1]}", timeout=600).start(600)'
+    (tmp_path / "site-packages/locks.py").write_text(program)
+    with blocked(tmp_path, [sys.executable, "site-packages/locks.py"], service="zookeeper") as site:
+        assert site is not None
+        assert [frame[:2] for frame in site.package_frames] == [("locks.py", 2)]
+        assert not site.is_of_library
+
+
 @pytest.mark.compat
 def test_the_jvm(tmp_path: Path) -> None:
     if not shutil.which("javac"):
