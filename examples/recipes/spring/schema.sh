@@ -20,4 +20,6 @@ CREATE TABLE parcel (id bigint PRIMARY KEY);
 CREATE TABLE outbox (id bigint PRIMARY KEY);
 CREATE TABLE contract (name varchar(20));
 CREATE TABLE invoice (name varchar(20));
+CREATE TABLE charge (amount int);
+CREATE TABLE request (id varbinary(255) PRIMARY KEY, amount int, response text);
 SQL

@@ -23,6 +23,7 @@ SLOW_BUGS = (
     "zookeeper_lock_left_behind",
     "kafka_processed_twice",
     "guide_tasks",
+    "sql_idempotency_key",
 )
 SLOW_FIXES = (*SLOW_BUGS, "guide_outbox")
 """The searches that only ``make soak`` runs. CI has a quicker one with the same mechanisms."""
@@ -30,6 +31,7 @@ LIKE_CORPUS = ("sql_check_then_act", "sql_stale_row_saved", "sql_two_schedulers"
 """The bugs that only ``make soak`` searches, because ``test_corpus`` replays one of the same kind."""
 NO_RACES = "races = false\n"
 SCENARIOS = sorted(RECIPES.glob("*.toml"))
+SPRING = ("spring/explore", "spring/idempotency", "spring/schedulers")
 
 pytestmark = pytest.mark.timeout(1200)
 
@@ -81,7 +83,7 @@ def test_each_recipe_shows_lines_of_its_program() -> None:
 
 
 def test_each_program_has_its_findings_and_a_page() -> None:
-    assert [*(path.stem for path in SCENARIOS), "spring/explore", "spring/schedulers"] == list(EXPECTED)
+    assert [*(path.stem for path in SCENARIOS), *SPRING] == list(EXPECTED)
     programs = [path.stem for path in (*SCENARIOS, *RECIPES.glob("spring/src/**/*.java"))]
     assert [name for name in programs if not name.startswith("guide_") and name not in PAGE.read_text()] == []
 
@@ -89,7 +91,7 @@ def test_each_program_has_its_findings_and_a_page() -> None:
 def test_each_advice_links_to_a_recipe_that_exists() -> None:
     headings = re.findall(r"^## (.*)", PAGE.read_text(), re.MULTILINE)
     anchors = {"", *(re.sub(r"\W+", "-", heading.lower()) for heading in headings)}
-    assert {advice.recipe for advice in ADVICE.values()} <= anchors
+    assert {recipe for advice in ADVICE.values() for recipe in (advice.recipe, advice.request_recipe)} <= anchors
 
 
 @pytest.mark.parametrize(

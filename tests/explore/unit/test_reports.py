@@ -121,6 +121,12 @@ def test_a_line_in_a_package_is_marked_and_is_no_location(frame: Frame) -> None:
     assert result.findings[0].outcome.faulty_frames == []
 
 
+@pytest.mark.parametrize(("label", "recipe"), [("A", "#an-idempotency-key"), ("", "#a-record-processed-twice")])
+def test_a_repeated_request_gets_the_recipe_for_idempotency_keys(label: str, recipe: str) -> None:
+    cause = CAUSE._replace(anomaly=Anomaly.DUPLICATE_WRITE)
+    assert fix_for(replace(wrong(STALE), cause=cause, events=[replace(COMMIT, request=label)])).endswith(recipe)
+
+
 def test_the_steps_without_a_part_in_the_bug_are_folded() -> None:
     reads = [Event("web", "postgres", "SELECT 1")] * 5
     steps = text.excerpt([COMMIT, *reads, replace(COMMIT, fault="")])

@@ -21,6 +21,8 @@ class Advice(NamedTuple):
     """The anchor in docs/testing/recipes.md."""
     idioms: Mapping[Framework, str] = {}
     """The form of the fix in some frameworks. The first one that the code uses is shown."""
+    request_recipe: str = ""
+    """The anchor to show instead if a request has sent one of the statements."""
 
 
 _LOCK_ROWS: Final = {
@@ -167,6 +169,7 @@ ADVICE: Final = {
         "every attempt, and let the receiver reject an id that it has seen (a unique constraint, an idempotency key). "
         "Store the id atomically with the effect, and keep it until the last retry.",
         "a-record-processed-twice",
+        request_recipe="an-idempotency-key",
     ),
     Anomaly.IGNORED_ERROR: Advice(
         "Report success only after the write is confirmed. Check its result, and do not swallow its error.",
@@ -207,6 +210,8 @@ def fix_for(outcome: ExperimentOutcome) -> str:
     is_about_sql = any(event.receiver in SQL_SERVICES for event in marked)
     idioms = [tr(idiom) for framework, idiom in advice.idioms.items() if framework in used and is_about_sql]
     sentences = [tr(advice.general), *idioms[:1]]
-    if advice.recipe:
-        sentences.append(tr("See Quorate's {page}", page=f"docs/testing/recipes.md#{advice.recipe}"))
+    is_in_request = any(event.request for event in marked)
+    recipe = advice.request_recipe if is_in_request and advice.request_recipe else advice.recipe
+    if recipe:
+        sentences.append(tr("See Quorate's {page}", page=f"docs/testing/recipes.md#{recipe}"))
     return " ".join(sentences)
