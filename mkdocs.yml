@@ -59,8 +59,8 @@ nav:
           - tutorial.zh-CN.md
           - consistency.zh-CN.md
           - testing/first-search.zh-CN.md
-          - guides/optimistic.zh-CN.md
-          - guides/outbox.zh-CN.md
+          - fix/optimistic.zh-CN.md
+          - fix/outbox.zh-CN.md
   - Test:
       - testing/index.md
       - Search for bugs:
@@ -81,24 +81,24 @@ nav:
           - testing/faults.md
           - testing/lost-responses.md
   - Fix:
-      - guides/choosing.md
+      - fix/choosing.md
       - testing/recipes.md
-      - guides/optimistic.md
-      - guides/outbox.md
-      - guides/consumer.md
-      - guides/outbox-contract.md
+      - fix/optimistic.md
+      - fix/outbox.md
+      - fix/consumer.md
+      - fix/outbox-contract.md
       - guides/debezium.md
-      - guides/locks.md
+      - fix/locks.md
       - guides/caches-and-locks.md
-      - guides/sentinel-writes.md
+      - fix/redis-writes.md
       - guides/orms-and-queues.md
       - Two-phase commit:
-          - guides/transactions/index.md
-          - guides/transactions/frameworks.md
+          - fix/transactions.md
+          - fix/transactions-frameworks.md
           - guides/transactions/kafka.md
-          - guides/transactions/participants.md
+          - fix/transactions-participants.md
           - guides/transactions/operating.md
-          - guides/transactions/recovery.md
+          - fix/transactions-recovery.md
   - Servers:
       - servers/compatibility.md
       - servers/kafka.md

@@ -214,7 +214,7 @@ groups:
           summary: "{{ $labels.instance }} is idle only {{ $value | humanizePercentage }} of the time"
           action: "Requests will soon queue. Add brokers, or move partitions away with `kafka-reassign-partitions`."
 
-  # Every relay of an outbox reports the same numbers, so give each outbox a job of its own (see docs/guides/outbox.md).
+  # Every relay of an outbox reports the same numbers, so give each outbox a job of its own (see docs/fix/outbox.md).
   - name: outbox
     rules:
       - alert: OutboxUnreachable

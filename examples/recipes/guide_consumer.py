@@ -1,7 +1,7 @@
 """Bug: a consumer without an inbox ships an order again when it gets the event again.
 
 Exposed by: a lost response to COMMIT, or a kill before OffsetCommit.
-Fix: the consumer of docs/guides/outbox.md and docs/guides/consumer.md.
+Fix: the consumer of docs/fix/outbox.md and docs/fix/consumer.md.
 """
 
 import json

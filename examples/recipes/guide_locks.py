@@ -1,7 +1,7 @@
 """Bug: a holder checks the balance, loses its lock, and withdraws what the next holder has already taken.
 
 Exposed by: a session expiry before the UPDATE, after which the lock passes to another caller.
-Fix: the fencing token of docs/guides/locks.md, with PostgreSQL in place of SQLite.
+Fix: the fencing token of docs/fix/locks.md, with PostgreSQL in place of SQLite.
 """
 
 from _shared import FIXED, database, serve, zookeeper

@@ -1,7 +1,7 @@
 """Bug: two callers see that a seat is free, and both book it, because the write does not compare the version.
 
 Exposed by: pausing the UPDATE of one caller while the other runs.
-Fix: the first example of docs/guides/optimistic.md.
+Fix: the first example of docs/fix/optimistic.md.
 """
 
 from _shared import FIXED, database, serve

@@ -1,7 +1,7 @@
 """Bug: a dual write. The order is committed first, so its event is lost if publishing it fails.
 
 Exposed by: a lost response to COMMIT, a refusal of Produce, or a kill between the two.
-Fix: the first example of docs/guides/outbox.md. It may publish an event twice, with the same id.
+Fix: the first example of docs/fix/outbox.md. It may publish an event twice, with the same id.
 """
 
 import os

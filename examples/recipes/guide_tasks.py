@@ -1,7 +1,7 @@
 """Bug: a dual write. The order is committed first, so its Celery task is lost if sending it fails.
 
 Exposed by: a lost response to COMMIT, or a kill before LPUSH.
-Fix: the tasks of docs/guides/outbox.md. The relay may send a task twice, so the task records its id in the inbox.
+Fix: the tasks of docs/fix/outbox.md. The relay may send a task twice, so the task records its id in the inbox.
 """
 
 import os

@@ -1,7 +1,7 @@
 """Bug: the order and the stock are committed one after the other, so a failure leaves only one of them.
 
 Exposed by: any failure between the two commits.
-Fix: the first example of docs/guides/transactions/index.md. The search has no MariaDB, so both are in PostgreSQL.
+Fix: the first example of docs/fix/transactions.md. The search has no MariaDB, so both are in PostgreSQL.
 """
 
 import os

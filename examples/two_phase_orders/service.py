@@ -1,6 +1,6 @@
 """An order service. Each order is a row in PostgreSQL and an event in the topic ``orders``, or neither.
 
-Usage: uvicorn service:app (see docs/guides/transactions/frameworks.md)
+Usage: uvicorn service:app (see docs/fix/transactions-frameworks.md)
 """
 
 import json

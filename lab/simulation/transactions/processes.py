@@ -313,7 +313,7 @@ class CoordinatorProcess:
                 justified = gtid in world.kafka.abandoned
             else:
                 justified = world.ended_outside_protocol(gtid) or (gtid, participant) in world.failed_over
-            # This false alarm is a limit in docs/guides/transactions/recovery.md.
+            # This false alarm is a limit in docs/fix/transactions-recovery.md.
             justified |= world.options["second_service"] and gtid in world.undeleted
             if not justified and gtid not in world.undecided:
                 world.report_violation(f"heuristic: {gtid}: {participant} {what}")

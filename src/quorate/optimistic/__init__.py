@@ -1,4 +1,4 @@
-"""Optimistic locking on the clients that a program already has. See docs/guides/optimistic.md.
+"""Optimistic locking on the clients that a program already has. See docs/fix/optimistic.md.
 
 Example::
 

@@ -1,4 +1,4 @@
-"""The transactional outbox and the inbox, for PostgreSQL, MySQL or MariaDB. See docs/guides/outbox.md.
+"""The transactional outbox and the inbox, for PostgreSQL, MySQL or MariaDB. See docs/fix/outbox.md.
 
 Example::
 

@@ -1,6 +1,6 @@
 """The tables, and the SQL that differs between PostgreSQL and MySQL. MariaDB uses MySQL's.
 
-Programs in other languages insert into the outbox directly (docs/guides/outbox-contract.md), so its constraints repeat
+Programs in other languages insert into the outbox directly (docs/fix/outbox-contract.md), so its constraints repeat
 the checks of ``add``. They also reject the nil UUID, which is the value of an unset id in Go: an inbox would skip all
 such events but the first. The statements contain no percent sign or backslash, because drivers and SQL modes differ in
 how they treat those.

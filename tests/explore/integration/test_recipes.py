@@ -97,19 +97,19 @@ def test_each_advice_links_to_a_recipe_that_exists() -> None:
 @pytest.mark.parametrize(
     ("name", "page", "first", "last"),
     [
-        ("optimistic", "optimistic.md", "class Seat(Base)", "seat.taken_by = who"),
-        ("outbox", "outbox.md", "with psycopg.connect(", "outbox.add("),
-        ("consumer", "outbox.md", "def ship(", "database, kafka ="),
-        ("consumer", "outbox.md", "outbox.Consumer(", ".run()"),
-        ("tasks", "outbox.md", "outbox.delay(connection, ship", "order_id)"),
-        ("tasks", "outbox.md", "@app.task(", "insert into shipments"),
-        ("transactions", "transactions/index.md", "def sell(", "cursor.execute("),
-        ("locks", "locks.md", "change =", "fence <="),
-        ("locks", "locks.md", "def token_of(", "czxid"),
+        ("optimistic", "fix/optimistic.md", "class Seat(Base)", "seat.taken_by = who"),
+        ("outbox", "fix/outbox.md", "with psycopg.connect(", "outbox.add("),
+        ("consumer", "fix/outbox.md", "def ship(", "database, kafka ="),
+        ("consumer", "fix/outbox.md", "outbox.Consumer(", ".run()"),
+        ("tasks", "fix/outbox.md", "outbox.delay(connection, ship", "order_id)"),
+        ("tasks", "fix/outbox.md", "@app.task(", "insert into shipments"),
+        ("transactions", "fix/transactions.md", "def sell(", "cursor.execute("),
+        ("locks", "fix/locks.md", "change =", "fence <="),
+        ("locks", "fix/locks.md", "def token_of(", "czxid"),
     ],
 )
 def test_a_guide_shows_lines_of_its_program(name: str, page: str, first: str, last: str) -> None:
-    text = (snippets.DOCS / "guides" / page).read_text()
+    text = (snippets.DOCS / page).read_text()
     start = text.index(first)
     end = text.index("\n", text.index(last, start))
     for_psycopg = text[start:end].replace("?", "%s")

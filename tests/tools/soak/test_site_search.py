@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.skipif(shutil.which("node") is None,
 FIRST = {
     "junit": "testing/java.html",
     "spring boot": "testing/java.html",
-    "idempotent consumer": "guides/outbox.html",
+    "idempotent consumer": "fix/outbox.html",
     "一致性": "consistency.zh-CN.html",
 }
 

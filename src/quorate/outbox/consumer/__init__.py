@@ -1,4 +1,4 @@
-"""A Kafka consumer that applies each event once. See docs/guides/consumer.md.
+"""A Kafka consumer that applies each event once. See docs/fix/consumer.md.
 
 The logic is written once, as coroutines. With blocking drivers they never suspend, so they need no event loop.
 

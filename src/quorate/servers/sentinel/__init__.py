@@ -20,7 +20,7 @@ These modules of ``monitor`` turn a failure into a new master:
    and saves it before it replies. The winner needs a majority of all known sentinels, and at least ``quorum`` votes.
 5. ``failover`` promotes the replica that ``replicas.selection`` picks, and reconfigures the others, ``parallel-syncs``
    at a time. ``switchover`` handles a planned failover, which loses no write unless it must be forced. ``strict``
-   replaces steps 4 and 5 with a protocol that loses no confirmed write (docs/guides/sentinel-writes.md).
+   replaces steps 4 and 5 with a protocol that loses no confirmed write (docs/fix/redis-writes.md).
 6. The new configuration carries the epoch of the election. Hellos spread it, the highest epoch wins everywhere, and
    ``topology`` switches the master (``+switch-master``).
 

@@ -20,7 +20,7 @@ from quorate.testing import Cluster, KafkaService
 
 pytestmark = pytest.mark.compat
 
-PAGE = "guides/outbox-contract.md"
+PAGE = "fix/outbox-contract.md"
 SOURCE = Path(__file__).with_name("contract")
 TOPIC = "outbox.event.order"
 ORDERS = (1, 2)

@@ -167,7 +167,7 @@ def check_instances() -> None:
 def check_the_guide() -> None:
     """Run the example for django-concurrency, and check the warning about ``update_fields``."""
     names: dict[str, Any] = {"__name__": "concurrency.guide", "Taken": KeyError}
-    exec(snippets.snippet("guides/optimistic.md", "AutoIncVersionField", "python"), names)
+    exec(snippets.snippet("fix/optimistic.md", "AutoIncVersionField", "python"), names)
     seats = names["Seat"].objects
     with connection.schema_editor() as editor:
         editor.create_model(names["Seat"])

@@ -425,7 +425,7 @@ def test_django(shop: Shop) -> None:
 @clients("postgresql-core")
 def test_the_guide_books_a_seat_once(shop: Shop) -> None:
     names: dict[str, Any] = {"Base": declarative_base(), "engine": shop.engine, "Taken": KeyError}
-    exec(snippets.snippet("guides/optimistic.md", "version_id_col", "python"), names)
+    exec(snippets.snippet("fix/optimistic.md", "version_id_col", "python"), names)
     names["Base"].metadata.create_all(shop.engine)
     shop.sql("insert into seats (name, version) values ('1A', 1)")
     # Bob books between Ann's read and her write.

@@ -593,7 +593,7 @@ def test_the_documented_example(bank: Bank, capsys: pytest.CaptureFixture[str]) 
     bank.my_run("create table stock (item varchar(20) primary key, amount int check (amount >= 0)) engine = InnoDB")
     bank.my_run("insert into stock values ('apples', 10)")
     program = (
-        snippets.snippet("guides/transactions/index.md", "Coordinator(orders")
+        snippets.snippet("fix/transactions.md", "Coordinator(orders")
         .replace("host=db1 dbname=shop user=app", bank.postgres.conninfo)
         .replace('host="db2", database="shop", user="app"', f"**{bank.mariadb.parameters!r}")
         .replace("MariaDB", bank.mariadb.participant_class.__name__)

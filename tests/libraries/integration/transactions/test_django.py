@@ -148,7 +148,7 @@ def test_documentation_example(shop: tuple[Any, Any], bank: Bank, monkeypatch: p
     monkeypatch.setattr("quorate.transactions.django.participant", partial(participant, kind=KIND))
     notified: list[str] = []
     names = snippets.run(
-        "guides/transactions/frameworks.md", "def sell", Order=shop[0], Item=shop[1], tell=notified.append
+        "fix/transactions-frameworks.md", "def sell", Order=shop[0], Item=shop[1], tell=notified.append
     )
     with names["coordinator"]:
         names["sell"]("apples", 3)
@@ -235,7 +235,7 @@ def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path, 
     server = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": bank.postgres.port, "USER": "dev"}
     databases = {alias: {**server, "NAME": alias} for alias in ("default", "stock", "postgres")}
     databases["stock"]["TEST"] = {"NAME": "scratch"}
-    page = "guides/transactions/frameworks.md"
+    page = "fix/transactions-frameworks.md"
     (tmp_path / "shop").mkdir()
     for name, text in {
         "settings.py": f"DATABASES = {databases!r}; INSTALLED_APPS = ['shop']",

@@ -110,5 +110,5 @@ def test_kafka_that_is_down_is_named(listens: bool) -> None:
 
 def test_guide_shows_the_example() -> None:
     example = (ROOT / "examples/two_phase_orders/service.py").read_text()
-    for part in snippets.snippet("guides/transactions/frameworks.md", "async def put_order").split("\n\n"):
+    for part in snippets.snippet("fix/transactions-frameworks.md", "async def put_order").split("\n\n"):
         assert part.strip() in example

@@ -73,7 +73,7 @@ def test_tutorial_with_more_requests_than_threads(bank: Bank) -> None:
     bank.my_run("insert into capes values (70)")
     names: dict[str, Any] = {"HEROES_URL": bank.postgres.url, "STOCK_URL": bank.mariadb.url}
     names["XaDatabase"] = type(bank.participants()[1])
-    code = snippets.snippet("guides/transactions/frameworks.md", "class Hero").replace("MariaDB(", "XaDatabase(")
+    code = snippets.snippet("fix/transactions-frameworks.md", "class Hero").replace("MariaDB(", "XaDatabase(")
     exec(code.replace('space="heroes"', f'space="heroes", timeout={TRANSACTION_TIMEOUT}'), names)
     try:
         with served(names["app"]) as client, ThreadPoolExecutor(80) as threads:
@@ -83,7 +83,7 @@ def test_tutorial_with_more_requests_than_threads(bank: Bank) -> None:
         assert set(bank.pg_run("select id, name from hero")) == created
         assert bank.my_run("select amount from capes") == [(0,)]
         bank.my_run("update capes set amount = 2")
-        exec(snippets.snippet("guides/transactions/frameworks.md", "def test_create_hero"), names)
+        exec(snippets.snippet("fix/transactions-frameworks.md", "def test_create_hero"), names)
         for _ in range(2):
             names["test_create_hero"]()
     finally:

@@ -1,4 +1,4 @@
-"""The examples in docs/guides/transactions that use the reader's own databases. Only their addresses are replaced."""
+"""The examples in docs/fix/transactions*.md that use the reader's own databases. Only their addresses are replaced."""
 
 import shlex
 import subprocess
@@ -20,7 +20,7 @@ from quorate.transactions.sync import Coordinator
 
 pytestmark = pytest.mark.slow
 
-FRAMEWORKS = "guides/transactions/frameworks.md"
+FRAMEWORKS = "fix/transactions-frameworks.md"
 OPERATING = "guides/transactions/operating.md"
 
 

@@ -99,15 +99,15 @@ def outcome(kv: Client, gtid: str) -> int:
 
 
 def test_conflicting_transactions_are_retried(kv: Client, cluster: KvService, bank: Bank) -> None:
-    """Run the example of docs/guides/transactions/participants.md in several threads."""
+    """Run the example of docs/fix/transactions-participants.md in several threads."""
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
     kv.put("stock/pears", b"100")
     orders = bank.participants()[0]
     with coordinator(cluster, participants=[orders]) as co:
-        sell = snippets.run(
-            "guides/transactions/participants.md", "@retry", coordinator=co, orders=orders, retry=retry
-        )["sell"]
+        sell = snippets.run("fix/transactions-participants.md", "@retry", coordinator=co, orders=orders, retry=retry)[
+            "sell"
+        ]
         with ThreadPoolExecutor(4) as threads:
             list(threads.map(sell, ["pears"] * 20))
     assert values(kv, "stock/pears") == [b"80"]
@@ -544,7 +544,7 @@ def test_a_sweep_leaves_a_running_commit_to_its_own_process() -> None:
 
 def test_the_documented_participant(kv: Client, cluster: KvService) -> None:
     kv.put("apples", b"7")
-    code = snippets.snippet("guides/transactions/participants.md", 'Kv("inventory"')
+    code = snippets.snippet("fix/transactions-participants.md", 'Kv("inventory"')
     names = {"Coordinator": partial(Coordinator, timeout=TRANSACTION_TIMEOUT), "Kv": Kv, "orders": MemoryLog()}
     exec(code.replace("10.0.0.1:7002,10.0.0.2:7002", cluster.hosts), names)
     assert values(kv, "apples") == [b"6"]

@@ -31,7 +31,7 @@ def test_notify_after_commit(bank: Bank, decisions: MemoryLog) -> None:
     ):
         listener.execute("listen orders")
         snippets.run(
-            "guides/transactions/index.md",
+            "fix/transactions.md",
             "notify orders",
             coordinator=coordinator,
             orders=orders,

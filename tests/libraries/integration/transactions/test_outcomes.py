@@ -1,4 +1,4 @@
-"""Each row of the table of outcomes in docs/guides/transactions/index.md, with the data that it leaves."""
+"""Each row of the table of outcomes in docs/fix/transactions.md, with the data that it leaves."""
 
 import asyncio
 from collections.abc import Iterator

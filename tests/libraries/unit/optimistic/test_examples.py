@@ -22,12 +22,12 @@ def names() -> Iterator[dict[str, Any]]:
 
 
 def test_the_guide_sells_and_deletes_a_row(names: dict[str, Any]) -> None:
-    exec(snippets.snippet("guides/optimistic.md", "optimistic.delete", "python"), names)
+    exec(snippets.snippet("fix/optimistic.md", "optimistic.delete", "python"), names)
     assert names["sold"].value["units"] == 9
     assert names["connection"].execute("select item, type from stock, quorate_outbox").fetchall() == [("pears", "sold")]
 
 
-@pytest.mark.parametrize("page", ["guides/optimistic.md", "guides/optimistic.zh-CN.md"])
+@pytest.mark.parametrize("page", ["fix/optimistic.md", "fix/optimistic.zh-CN.md"])
 def test_the_first_example_prints_what_the_guide_shows(page: str, capsys: pytest.CaptureFixture[str]) -> None:
     snippets.run(page, "import sqlite3")
     assert capsys.readouterr().out == snippets.snippet(page, "Ann has the seat", "text")

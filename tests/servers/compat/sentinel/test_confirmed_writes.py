@@ -1,4 +1,4 @@
-"""The code of docs/guides/sentinel-writes.md never confirms a write that a failover loses. A plain WAIT does.
+"""The code of docs/fix/redis-writes.md never confirms a write that a failover loses. A plain WAIT does.
 
 All clients share one strict fleet and one failover. The first master is behind a proxy, which fixes the order of
 events:
@@ -36,7 +36,7 @@ from tests.support.snippets import snippet
 
 pytestmark = pytest.mark.timeout(900)
 
-PAGE = "guides/sentinel-writes.md"
+PAGE = "fix/redis-writes.md"
 NEVER_MS = 3_600_000
 SHORT_MS = 100
 BEFORE_REPLY, BEFORE_WAIT, DURING_WAIT = BREAKS = ("before-reply", "before-wait", "during-wait")

@@ -241,7 +241,7 @@ def test_a_transaction_does_not_run_without_its_watch(api: Api, master: Any, clo
 
 
 def test_the_documented_script_applies_a_repeated_request_once(master: Any, replica: DataServer) -> None:
-    deposit = snippets.run("guides/sentinel-writes.md", "def deposit")["deposit"]
+    deposit = snippets.run("fix/redis-writes.md", "def deposit")["deposit"]
     replica.pause()
     for _ in range(2):
         with pytest.raises(OutcomeUnknownError):

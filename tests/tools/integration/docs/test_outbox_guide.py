@@ -1,4 +1,4 @@
-"""The code blocks of docs/guides/outbox.md run as they are, and its metrics are those of a real relay."""
+"""The code blocks of docs/fix/outbox.md run as they are, and its metrics are those of a real relay."""
 
 import os
 import re
@@ -20,7 +20,7 @@ from quorate import outbox
 
 pytestmark = pytest.mark.slow
 
-PAGE = "guides/outbox.md"
+PAGE = "fix/outbox.md"
 
 
 @pytest.fixture(scope="module")

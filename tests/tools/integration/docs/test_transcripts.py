@@ -66,7 +66,7 @@ def programs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
 
 
-@pytest.mark.parametrize("page", ["testing/run.md", "guides/orms-and-queues.md", "guides/transactions/recovery.md"])
+@pytest.mark.parametrize("page", ["testing/run.md", "guides/orms-and-queues.md", "fix/transactions-recovery.md"])
 def test_the_commands_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
     Reader(page, tmp_path).run_all()
 
@@ -85,7 +85,7 @@ def test_compose(tmp_path: Path) -> None:
 def test_participants(tmp_path: Path) -> None:
     for name in "folder.py", "test_folder.py":
         shutil.copy(ROOT / "examples" / name, tmp_path)
-    Reader("guides/transactions/participants.md", tmp_path, {"PATH/TO/CLONE": ROOT}).run_all()
+    Reader("fix/transactions-participants.md", tmp_path, {"PATH/TO/CLONE": ROOT}).run_all()
 
 
 def test_traffic_finds_the_bug(tmp_path: Path) -> None:

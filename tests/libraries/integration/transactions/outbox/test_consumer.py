@@ -159,7 +159,7 @@ def test_each_event_is_applied_once_or_is_a_dead_letter_until_its_replay(shop: S
         until(lambda: consumer.dead_letters == 1 and shop.effects() == ["0", "4"])
         assert len(calls) == 3
         assert shop.dead_letters()[0].startswith("TypeError: bad")
-        commands = snippets.snippet("guides/consumer.md", "replay = true", "sql").replace("shipping", shop.topic)
+        commands = snippets.snippet("fix/consumer.md", "replay = true", "sql").replace("shipping", shop.topic)
         show, replay, _ = commands.splitlines()
         (row_id,) = shop.database.run(show)
         assert row_id.endswith(calls[0].id)
@@ -611,7 +611,7 @@ def test_a_key_keeps_its_order_while_other_keys_go_on(shop: Shop, monkeypatch: p
         send("a13")
         until(lambda: len(effects_of("a")) == 14)
         # The operator gives up on b1.
-        discard = snippets.snippet("guides/consumer.md", "replay = true", "sql").splitlines()[2]
+        discard = snippets.snippet("fix/consumer.md", "replay = true", "sql").splitlines()[2]
         first = shop.database.run("select id from quorate_dead_letters order by id")[0]
         until(lambda: shop.database.run(discard.replace("shipping", shop.topic).replace("ID", first)) or calls["b2"])
         until(lambda: consumer.dead_letters == 0)

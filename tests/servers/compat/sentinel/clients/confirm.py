@@ -18,7 +18,7 @@ from quorate.clients.sentinel import aio, sync
 
 VARIANT, ADDRESS = sys.argv[1:]
 SENTINELS = [(ADDRESS.split(":")[0], int(ADDRESS.split(":")[1]))]
-RECIPE = snippets.run("guides/sentinel-writes.md", "class ConfirmedWriter")["ConfirmedWriter"]
+RECIPE = snippets.run("fix/redis-writes.md", "class ConfirmedWriter")["ConfirmedWriter"]
 LOOP = asyncio.new_event_loop()
 
 

@@ -7,7 +7,7 @@ import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 
 /**
- * Drives the examples of docs/guides/outbox-contract.md, which test_contract.py adds to this package.
+ * Drives the examples of docs/fix/outbox-contract.md, which test_contract.py adds to this package.
  * Each line of the input file is an order's id, a space and an address.
  */
 @SpringBootApplication
