@@ -87,7 +87,6 @@ nav:
       - fix/outbox.md
       - fix/consumer.md
       - fix/outbox-contract.md
-      - guides/debezium.md
       - fix/locks.md
       - guides/caches-and-locks.md
       - fix/redis-writes.md

@@ -1,4 +1,4 @@
-"""A Kafka Connect worker with Debezium, and the connector's configuration from docs/guides/debezium.md."""
+"""A Kafka Connect worker with Debezium, and the connector's configuration from examples/outbox_contract."""
 
 import json
 import subprocess
@@ -11,7 +11,8 @@ from tests.support.databases import Postgres, Server
 from tests.support.kafka import LIBRARY
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, SMALL_JAVA, ServerProcess, free_ports, wait_until
-from tests.support.snippets import snippet
+
+EXAMPLES = ROOT / "examples/outbox_contract"
 
 
 class Connect:
@@ -19,14 +20,14 @@ class Connect:
 
     def __init__(self, folder: Path, bootstrap: str, database: Server, options: Sequence[str] = SMALL_JAVA) -> None:
         folder.mkdir()
-        documented = snippet("guides/debezium.md", "PostgresConnector", "json")
+        documented = (EXAMPLES / "debezium-postgres.json").read_text()
         if isinstance(database, Postgres):
             connector, self._config = "postgres", json.loads(documented)
         else:
             connector, self._config = "mysql", json.loads(documented.replace("public.", "test."))
             for name in "database.dbname", "heartbeat.interval.ms", "heartbeat.action.query":
                 del self._config[name]
-            self._config |= json.loads(snippet("guides/debezium.md", "MySqlConnector", "json"))
+            self._config |= json.loads((EXAMPLES / "debezium-mysql.json").read_text())
             self._config |= {"database.user": "tester", "schema.history.internal.kafka.bootstrap.servers": bootstrap}
         self._config["database.port"] = str(database.port)
         plugins = subprocess.check_output([ROOT / "scripts/deps/debezium", connector], text=True).strip()

@@ -13,7 +13,7 @@ from tests.libraries.support.outboxes import Database
 from tests.servers.compat.sentinel.clients.building import MAVEN, build
 from tests.support import databases
 from tests.support.limits import TIMEOUT_S
-from tests.support.processes import QUICK_JAVA, ServerProcess, wait_until
+from tests.support.processes import QUICK_JAVA, ROOT, ServerProcess, wait_until
 from tests.support.snippets import DOCS, snippet
 
 from quorate.testing import Cluster, KafkaService
@@ -21,6 +21,7 @@ from quorate.testing import Cluster, KafkaService
 pytestmark = pytest.mark.compat
 
 PAGE = "fix/outbox-contract.md"
+EXAMPLES = ROOT / "examples/outbox_contract"
 SOURCE = Path(__file__).with_name("contract")
 TOPIC = "outbox.event.order"
 ORDERS = (1, 2)
@@ -116,7 +117,7 @@ def check(program: list[str], variables: Mapping[str, str], database: Database, 
 
 @pytest.mark.parametrize("database", ["postgresql"], indirect=True)
 def test_go(database: Database, kafka: KafkaService, tmp_path: Path) -> None:
-    files = {f"{name}.go": snippet(PAGE, f"func {name}(", "go") for name in ("changeAddress", "consume")}
+    files = {name: (EXAMPLES / name).read_text() for name in ("changeAddress.go", "consume.go")}
     # `build` skips the test if it fails, so it only downloads. An example that does not compile must fail the test.
     folder = build("go", ["go", "mod", "download"], name="outbox", files=files, source=SOURCE)
     subprocess.run(["go", "build", "-buildvcs=false", "-o", tmp_path / "shop", "."], cwd=folder, check=True)
@@ -146,7 +147,7 @@ def test_spring(jars: Path, database: Database, kafka: KafkaService, tmp_path: P
         for_postgresql, for_mysql = re.findall(r"\| `(insert .*)` \|", (DOCS / PAGE).read_text(encoding="utf-8"))
         replacements = {"gen_random_uuid()": "uuid()", for_postgresql: for_mysql}
     for name in "Orders", "Shipping":
-        code = snippet(PAGE, f"class {name} ", "java")
+        code = (EXAMPLES / f"{name}.java").read_text(encoding="utf-8")
         for old, new in replacements.items():
             code = code.replace(old, new)
         (tmp_path / f"{name}.java").write_text(code, encoding="utf-8")

@@ -37,6 +37,7 @@ from tests.support.snippets import snippet
 pytestmark = pytest.mark.timeout(900)
 
 PAGE = "fix/redis-writes.md"
+EXAMPLES = ROOT / "examples/confirmed_writes"
 NEVER_MS = 3_600_000
 SHORT_MS = 100
 BEFORE_REPLY, BEFORE_WAIT, DURING_WAIT = BREAKS = ("before-reply", "before-wait", "during-wait")
@@ -44,17 +45,17 @@ BEFORE_REPLY, BEFORE_WAIT, DURING_WAIT = BREAKS = ("before-reply", "before-wait"
 
 
 def go_redis() -> list[str]:
-    files = {"confirm/recipe.go": snippet(PAGE, "ConfirmedWriter", "go")}
+    files = {"confirm/recipe.go": (EXAMPLES / "confirmed_writer.go").read_text()}
     return [build_go_program("confirm", ["go", "install", "./confirm"], build("go", name="confirm", files=files))]
 
 
 def ioredis() -> list[str]:
-    files = {"recipe.mjs": snippet(PAGE, "ConfirmedWriter", "js")}
+    files = {"recipe.mjs": (EXAMPLES / "confirmed_writer.mjs").read_text()}
     return ["node", str(build("node", NPM, name="confirm", files=files) / "confirm.mjs")]
 
 
 def lettuce() -> list[str]:
-    files = {"ConfirmedWriter.java": snippet(PAGE, "ConfirmedWriter", "java")}
+    files = {"ConfirmedWriter.java": (EXAMPLES / "ConfirmedWriter.java").read_text()}
     javac = ["javac", *(f"-J{option}" for option in QUICK_JAVA), "-proc:none", "-cp", "jars/*", "Confirm.java", *files]
     target = build("lettuce", MAVEN, javac, name="confirm", files=files)
     return ["java", "-Xmx128m", *QUICK_JAVA, "-cp", f"{target}:{target}/jars/*", "Confirm"]

@@ -53,6 +53,18 @@ def test_the_guide_for_contributors_quotes_the_current_code() -> None:
     assert "".join(store.split()) in "".join(source.split())  # ruff wraps the two differently.
 
 
+@pytest.mark.parametrize(
+    ("page", "mark", "example"),
+    [
+        ("fix/locks.md", "def withdraw", "fencing_token.py"),
+    ],
+)
+def test_a_page_quotes_its_example(page: str, mark: str, example: str) -> None:
+    program = (ROOT / "examples" / example).read_text(encoding="utf-8")
+    for part in snippet(page, mark).split("\n\n"):
+        assert part.strip() in program
+
+
 def test_the_pages_and_anchors_that_messages_name_exist() -> None:
     files = [*ROOT.glob("src/quorate/**/*.py"), *ROOT.glob("src/quorate/**/*.html"), *ROOT.glob("deploy/**/*.*")]
     references = [

@@ -90,7 +90,7 @@ def test_the_commands_run_twice(up: Up) -> None:
 @pytest.mark.slow
 def test_fenced_lock_example_output(up: Up) -> None:
     text = (ROOT / "docs/fix/locks.md").read_text()
-    code = text.partition("```python\n")[2].partition("```")[0].replace(ADDRESSES, up.addresses)
+    code = (ROOT / "examples/fencing_token.py").read_text().replace(ADDRESSES, up.addresses)
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.stdout == indented_after(text, "It prints\n"), done.stderr
 

@@ -5,6 +5,7 @@ python -m tests.servers.compat.sentinel.clients.confirm recipe|sync|aio HOST:POR
 
 import asyncio
 import os
+import runpy
 import sys
 import threading
 from functools import cache
@@ -12,13 +13,13 @@ from typing import Any
 
 import redis
 import redis.asyncio
-from tests.support import snippets
+from tests.support.processes import ROOT
 
 from quorate.clients.sentinel import aio, sync
 
 VARIANT, ADDRESS = sys.argv[1:]
 SENTINELS = [(ADDRESS.split(":")[0], int(ADDRESS.split(":")[1]))]
-RECIPE = snippets.run("fix/redis-writes.md", "class ConfirmedWriter")["ConfirmedWriter"]
+RECIPE = runpy.run_path(str(ROOT / "examples/confirmed_writes/confirmed_writer.py"))["ConfirmedWriter"]
 LOOP = asyncio.new_event_loop()
 
 
