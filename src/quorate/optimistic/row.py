@@ -60,7 +60,8 @@ class Row(Resource[Any]):
             session, engine or session maker of SQLAlchemy. Threads and tasks must not share a connection or session.
         table: The table's name, or ``schema.table``.
         key: The columns and values that identify the row.
-        version_column: An integer column, which every writer must increase. ``change`` cannot set it.
+        version_column: An integer column, which every writer must increase. A trigger may set it, but ``change``
+            cannot.
 
     Raises:
         TypeError: The connection has an unsupported type.

@@ -69,6 +69,11 @@ def transaction(connection: Any) -> Transaction:
     ``atomic()``. Unlike those, it says whether an error came before or after the commit. Inside Django's ``atomic``,
     it uses a savepoint.
 
+    To use a SQLAlchemy instance after the block, create the session maker with ``expire_on_commit=False``. If the model
+    has server-side defaults, also add ``"eager_defaults": True`` to its mapper arguments. Set the isolation level on
+    the engine, because inside the block the session already has a connection. A session that uses several databases
+    cannot be retried as a whole, so create a ``Session(engine)`` for the database that you change.
+
     Args:
         connection: Any connection, session, engine or session maker that ``Row`` accepts. The block gets the
             connection or session.
