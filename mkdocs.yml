@@ -94,9 +94,7 @@ nav:
       - Two-phase commit:
           - fix/transactions.md
           - fix/transactions-frameworks.md
-          - guides/transactions/kafka.md
           - fix/transactions-participants.md
-          - guides/transactions/operating.md
           - fix/transactions-recovery.md
   - Servers:
       - servers/compatibility.md

@@ -1,4 +1,4 @@
-"""Runs the conformance kit on the participant in folder.py. See docs/fix/transactions-participants.md."""
+"""Runs the conformance kit on the participant in folder.py. See docs/internals/extending.md."""
 
 import shutil
 import tempfile

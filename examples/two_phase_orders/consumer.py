@@ -3,7 +3,7 @@
 The row, the event and the consumer's offset commit together, so each order counts exactly once, although the statement
 is not idempotent. Several instances may run, and any of them may be killed at any time.
 
-Usage: consumer.py HOST:PORT[,HOST:PORT...] (see docs/guides/transactions/kafka.md)
+Usage: consumer.py HOST:PORT[,HOST:PORT...] (see docs/fix/transactions-participants.md#kafka)
 """
 
 import json

@@ -1,6 +1,15 @@
 """An order service. Each order is a row in PostgreSQL and an event in the topic ``orders``, or neither.
 
-Usage: uvicorn service:app (see docs/fix/transactions-frameworks.md)
+See docs/fix/transactions-frameworks.md. Create the topic ``orders``, and run these commands in a clone of Quorate::
+
+    pip install '.[kafka-transactions,postgres]' asyncpg fastapi 'SQLAlchemy[asyncio]' uvicorn
+    cd examples/two_phase_orders
+    psql shop -f schema.sql
+    quorate txn doctor --config transactions.toml
+    uvicorn service:app &
+    curl -X PUT localhost:8000/orders/$(uuidgen) --json '{"item": "apples", "amount": 3}'
+
+If your servers are not on localhost, set DATABASE_URL and KAFKA_SERVERS, and edit transactions.toml.
 """
 
 import json

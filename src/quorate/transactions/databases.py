@@ -147,6 +147,10 @@ class XaDatabase(XaParticipant):
     ) -> None:
         """Describe the database. No connection is opened yet.
 
+        PyMySQL sends one statement at a time, so a branch in MySQL needs ten round trips. If your application never
+        builds SQL from strings, pass ``client_flag=pymysql.constants.CLIENT.MULTI_STATEMENTS``, which reduces them to
+        three. The other drivers have that flag by default, and MariaDB does not need it.
+
         Args:
             name: The participant's name: 1 to 40 characters of a-z, 0-9, _ and -, the same in every process.
             url: A SQLAlchemy URL, with any driver. The other arguments override its parts.

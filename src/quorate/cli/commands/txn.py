@@ -41,7 +41,7 @@ from quorate.transactions.protocol.timings import GRACE
 from quorate.transactions.sync import Coordinator
 
 ENVIRONMENT = "QUORATE_TXN"
-_NO_CONFIG = f"no configuration: name a file with --config or in ${ENVIRONMENT} (docs/guides/transactions/operating.md)"
+_NO_CONFIG = f"no configuration: name a file with --config or in ${ENVIRONMENT} (docs/fix/transactions-recovery.md)"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

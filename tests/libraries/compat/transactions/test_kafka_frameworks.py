@@ -40,7 +40,7 @@ def insert(shop: Shop, item: str) -> Any:
 def test_first_documentation_example(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(shop.file.parent)
     shop.sql(f"alter table {shop.name} add amount int")
-    program = snippets.snippet("guides/transactions/kafka.md", "with Coordinator(").replace("orders", shop.name)
+    program = snippets.snippet("fix/transactions-participants.md", "kafka1:9092").replace("orders", shop.name)
     program = program.replace("host=db1 dbname=shop user=app", shop.postgres.conninfo)
     program = program.replace("kafka1:9092,kafka2:9092", shop.cluster.bootstrap)
     exec(program.replace("transaction()", f"transaction({TIMEOUT_S})"), {})
@@ -56,7 +56,7 @@ def test_documentation_example_with_a_session(shop: Shop, coordinator: Coordinat
         item: Mapped[str] = mapped_column(primary_key=True)
 
     names = {"Session": Session, "Order": Order, "engine": engine, "coordinator": coordinator, "events": "events"}
-    program = snippets.snippet("guides/transactions/kafka.md", "tx.enlist(session)")
+    program = snippets.snippet("fix/transactions-participants.md", "tx.enlist(session)")
     exec(program.replace('"orders"', repr(shop.name)), names)
     assert shop.rows() == shop.events() == ["apples"]
 

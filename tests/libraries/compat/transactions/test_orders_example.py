@@ -1,4 +1,4 @@
-"""Runs examples/two_phase_orders as docs/fix/transactions-frameworks.md describes, with uvicorn and the consumer."""
+"""Runs examples/two_phase_orders as its service.py describes, with uvicorn and the consumer."""
 
 import json
 import shutil

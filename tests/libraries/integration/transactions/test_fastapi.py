@@ -12,8 +12,6 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.unit.transactions.memory import MemoryLog
-from tests.support import snippets
-from tests.support.processes import ROOT
 
 from quorate.transactions import Coordinator, InDoubtError, Kafka, NotYetAppliedError, ParticipantError, Transaction
 from quorate.transactions.executors.aio import AsyncExecutor
@@ -106,9 +104,3 @@ def test_kafka_that_is_down_is_named(listens: bool) -> None:
 
         asyncio.run(check())
         events.close()
-
-
-def test_guide_shows_the_example() -> None:
-    example = (ROOT / "examples/two_phase_orders/service.py").read_text()
-    for part in snippets.snippet("fix/transactions-frameworks.md", "async def put_order").split("\n\n"):
-        assert part.strip() in example

@@ -22,6 +22,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support import snippets
+from tests.support.processes import ROOT
 
 from quorate.errors import UsageError
 from quorate.transactions import aio
@@ -67,13 +68,14 @@ def transfer(tx: Transaction) -> None:
     tx.enlist("stock").cursor().execute(DEPOSIT)
 
 
-def test_tutorial_with_more_requests_than_threads(bank: Bank) -> None:
+def test_tutorial_with_more_requests_than_threads(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
     """All requests need one row, and there are more of them than threads and connections together."""
     bank.my_run("create table capes (amount int) engine = InnoDB")
     bank.my_run("insert into capes values (70)")
-    names: dict[str, Any] = {"HEROES_URL": bank.postgres.url, "STOCK_URL": bank.mariadb.url}
-    names["XaDatabase"] = type(bank.participants()[1])
-    code = snippets.snippet("fix/transactions-frameworks.md", "class Hero").replace("MariaDB(", "XaDatabase(")
+    monkeypatch.setenv("HEROES_URL", bank.postgres.url)
+    monkeypatch.setenv("STOCK_URL", bank.mariadb.url)
+    names: dict[str, Any] = {"XaDatabase": type(bank.participants()[1])}
+    code = (ROOT / "examples/transactions/with_fastapi.py").read_text().replace("MariaDB(", "XaDatabase(")
     exec(code.replace('space="heroes"', f'space="heroes", timeout={TRANSACTION_TIMEOUT}'), names)
     try:
         with served(names["app"]) as client, ThreadPoolExecutor(80) as threads:

@@ -13,6 +13,7 @@ from tests.support.clusters import running_cluster
 from tests.support.commands import Commands
 from tests.support.databases import MariaDB, Postgres, XaServer, why_no_mariadb, why_no_postgres
 from tests.support.limits import TIMEOUT_S
+from tests.support.processes import ROOT
 from tests.support.snippets import snippet
 
 from quorate.testing import crash_coordinator
@@ -20,8 +21,7 @@ from quorate.transactions.sync import Coordinator
 
 pytestmark = pytest.mark.slow
 
-FRAMEWORKS = "fix/transactions-frameworks.md"
-OPERATING = "guides/transactions/operating.md"
+OPERATING = "fix/transactions-recovery.md"
 
 
 @pytest.fixture(scope="module")
@@ -39,8 +39,8 @@ def test_sqlalchemy(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
     bank.my_run("drop table if exists stock")
     monkeypatch.setenv("ORDERS_URL", bank.postgres.url)
     monkeypatch.setenv("STOCK_URL", bank.mariadb.url)
-    program = snippet(FRAMEWORKS, "class Order(Base)")
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=TIMEOUT_S)
+    program = ROOT / "examples/transactions/with_sqlalchemy.py"
+    subprocess.run([sys.executable, program], check=True, timeout=TIMEOUT_S)
     assert bank.pg_run("select item from orders") == [(7,)]
     assert bank.my_run("select id, amount from stock") == [(7, 9)]
 

@@ -57,6 +57,8 @@ def test_the_guide_for_contributors_quotes_the_current_code() -> None:
     ("page", "mark", "example"),
     [
         ("fix/locks.md", "def withdraw", "fencing_token.py"),
+        ("fix/transactions-frameworks.md", "Session(binds", "transactions/with_sqlalchemy.py"),
+        ("fix/transactions-frameworks.md", "def create_hero", "transactions/with_fastapi.py"),
     ],
 )
 def test_a_page_quotes_its_example(page: str, mark: str, example: str) -> None:

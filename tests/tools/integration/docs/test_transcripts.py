@@ -66,7 +66,7 @@ def programs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
 
 
-@pytest.mark.parametrize("page", ["testing/run.md", "guides/orms-and-queues.md", "fix/transactions-recovery.md"])
+@pytest.mark.parametrize("page", ["testing/run.md", "guides/orms-and-queues.md"])
 def test_the_commands_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
     Reader(page, tmp_path).run_all()
 
@@ -82,10 +82,15 @@ def test_compose(tmp_path: Path) -> None:
     Reader("testing/compose.md", tmp_path, {"15432": database, "16379": cache}).run_all()
 
 
+def test_recovery(tmp_path: Path) -> None:
+    shutil.copy(ROOT / "examples/transactions/crash_and_recover.py", tmp_path)
+    Reader("fix/transactions-recovery.md", tmp_path).run_all()
+
+
 def test_participants(tmp_path: Path) -> None:
     for name in "folder.py", "test_folder.py":
         shutil.copy(ROOT / "examples" / name, tmp_path)
-    Reader("fix/transactions-participants.md", tmp_path, {"PATH/TO/CLONE": ROOT}).run_all()
+    Reader("internals/extending.md", tmp_path, {"PATH/TO/CLONE": ROOT}).run_all()
 
 
 def test_traffic_finds_the_bug(tmp_path: Path) -> None:
