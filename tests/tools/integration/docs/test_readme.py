@@ -229,6 +229,13 @@ def test_a_translated_page_has_the_same_code(page: Path) -> None:
     assert code_of(page.with_suffix(".zh-CN.md")) == code_of(page)
 
 
+@pytest.mark.parametrize("name", ["optimistic", "outbox"])
+def test_a_translated_guide_has_the_same_code_and_sections(name: str) -> None:
+    english, chinese = (ROOT / "docs/fix" / f"{name}{suffix}" for suffix in (".md", ".zh-CN.md"))
+    assert code_of(chinese) == code_of(english)
+    assert re.findall(r"(?m)^#+ ", chinese.read_text()) == re.findall(r"(?m)^#+ ", english.read_text())
+
+
 def links_of(path: Path) -> list[str]:
     """Return the link targets, without the links to the other language, and the anchors in translated pages."""
     targets = re.findall(r"\]\((?!#|README|consistency)([^)]*)\)", path.read_text())
