@@ -102,6 +102,10 @@ def test_a_finding_shows_its_line_and_the_fix_for_its_framework() -> None:
     (reported,) = json.loads(sarif.render(result))["runs"][0]["results"]
     location = {"artifactLocation": {"uri": "shop/pay.py"}, "region": {"startLine": 7}}
     assert (reported["ruleId"], reported["locations"]) == ("lost_update", [{"physicalLocation": location}])
+    log = json.loads(sarif.render(result))
+    (rule,) = log["runs"][0]["tool"]["driver"]["rules"]
+    assert log["$schema"].endswith("/sarif-2.1.0.json")
+    assert (rule["fullDescription"]["text"][:11], rule["help"]["text"][:12]) == ("lost update", "Lock the row")
 
 
 @pytest.mark.parametrize("frame", [FRAMES[0], Frame("Sql.java", 7, "org.jobs.Sql.update")], ids=["source", "jar"])

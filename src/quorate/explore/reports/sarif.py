@@ -2,24 +2,28 @@
 
 import json
 from pathlib import Path
+from typing import Final
 from urllib.parse import quote
 
 from quorate import __version__
 from quorate.explore.application.sqlite_files import project_root
 from quorate.explore.common.language import tr
-from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.advice import ADVICE, fix_for
 from quorate.explore.explain.findings import Doubt, Finding, Result, Severity
 from quorate.explore.judge.tolerances import Tolerance
 from quorate.explore.reports import text
+
+_SCHEMA: Final = "https://json.schemastore.org/sarif-2.1.0.json"
 
 
 def render(result: Result) -> str:
     scenario = Path(result.name).resolve()
     scenario_path = scenario.relative_to(project_root(scenario.parent)).as_posix()
     anomalies = dict.fromkeys(found.outcome.cause.anomaly for found in result.findings)
-    rules = [{"id": anomaly.name.lower(), "shortDescription": {"text": tr(anomaly.value)}} for anomaly in anomalies]
+    rules = [_rule(each.name.lower(), tr(each.value), tr(ADVICE[each].general)) for each in anomalies]
     guesses = dict.fromkeys(doubt.tolerance for doubt in result.doubts)
-    rules += [{"id": _rule_of(guess), "shortDescription": {"text": tr(guess.reason)}} for guess in guesses]
+    advice = tr("Decide whether the difference is harmless. If it is, copy the line for accept into the scenario.")
+    rules += [_rule(_rule_of(guess), tr(guess.reason), advice) for guess in guesses]
     doubts = [_doubt(number, doubt, scenario_path) for number, doubt in enumerate(result.doubts, 1)]
     notice = {
         "level": "note" if result.is_complete and not doubts else "warning",
@@ -30,7 +34,17 @@ def render(result: Result) -> str:
         "invocations": [{"executionSuccessful": not result.error, "toolExecutionNotifications": [notice]}],
         "results": [_result(found, scenario_path) for found in result.findings] + doubts,
     }
-    return json.dumps({"version": "2.1.0", "runs": [run]}, indent=2) + "\n"
+    return json.dumps({"$schema": _SCHEMA, "version": "2.1.0", "runs": [run]}, indent=2) + "\n"
+
+
+def _rule(name: str, title: str, advice: str) -> dict[str, object]:
+    """Describe a rule, with all the texts that GitHub requires ("SARIF support for code scanning")."""
+    return {
+        "id": name,
+        "shortDescription": {"text": title},
+        "fullDescription": {"text": title},
+        "help": {"text": advice},
+    }
 
 
 def _result(found: Finding, scenario_path: str) -> dict[str, object]:
