@@ -16,7 +16,7 @@ from quorate.explore.init import downloads
 from quorate.explore.init.draft import Draft
 from quorate.explore.init.project import Project
 from quorate.explore.init.recognize import draft_for
-from quorate.explore.init.trial import Trial
+from quorate.explore.init.trial import Trial, TwoDatabasesError
 from quorate.explore.network.isolation import IsolationError
 from quorate.explore.requests.recorder import NoRequestsError
 from quorate.explore.scenario import TEMPLATE, Scenario, load
@@ -32,9 +32,12 @@ def run(path: Path, launcher: Launcher, cluster_of: Callable[[Scenario], Cluster
     again = f"quorate explore --init{argument}"
     draft = None
     if not path.exists():
-        draft = draft_for(Project(path.parent))
+        project = Project(path.parent)
+        draft = draft_for(project)
         _write(path, draft.text() if draft else TEMPLATE)
         if draft is None:
+            for note in project.notes:
+                _report(note)
             output.print_text(
                 f"Found no Django, FastAPI, Flask, Spring Boot, Node.js or Go server here, so {path} is only a "
                 f"template. Edit it, and try it with: {again}\n"
@@ -48,15 +51,19 @@ def run(path: Path, launcher: Launcher, cluster_of: Callable[[Scenario], Cluster
             output.print_text(f"The scenario has not been tried. To try it, run: {again} --yes\n")
             return 0
         _provide_servers(scenario, agreed=agreed)
+        trial = Trial(launcher, _report)
         try:
-            _try(path, draft, Trial(launcher, _report), cluster_of)
+            _try(path, draft, trial, cluster_of)
         except IsolationError:
             raise  # No edit of the scenario would help.
         except (QuorateError, OSError) as error:
             output.print_text(f"\n{Secrets.of(scenario).mask(str(error))}\n")
             output.print_text(f"\nThe scenario does not work yet. Edit {path}, and try it again with: {again}\n")
             return _FAILED
-    output.print_text(f"\nThe scenario works. Now run: quorate explore{argument}\n")
+    for doubt in trial.doubts:
+        output.print_text(f"\n{Secrets.of(scenario).mask(doubt)}\n")
+    verdict = "runs, with the limits above. To search it as it is," if trial.doubts else "works. Now"
+    output.print_text(f"\nThe scenario {verdict} run: quorate explore{argument}\n")
     return 0
 
 
@@ -74,6 +81,11 @@ def _try(path: Path, draft: Draft | None, trial: Trial, cluster_of: Callable[[Sc
                 raise
             draft.port, draft.web = error.ports[0], draft.web.replace("PORT=$PORT ", "")
             _report(f"web listens on port {draft.port}, so the scenario now says so")
+        except TwoDatabasesError as error:
+            if draft is None:
+                raise
+            draft.env |= error.env
+            _report("the commands have used two databases, so the scenario's variables now name the project's own")
         except NoRequestsError as error:
             if draft is None or not trial.document or draft.openapi:
                 raise NoRequestsError(f"{error}\n{_other_sources(trial.document)}") from None

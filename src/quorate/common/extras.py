@@ -33,6 +33,7 @@ _SERVERS: Final = _RECORD_BATCHES | {
     "msgpack": "msgpack>=1",
     "prometheus_client": "prometheus-client>=0.21",
     "sqlparse": "sqlparse>=0.5",
+    "tomli_w": "tomli-w>=1",
     "tqdm": "tqdm>=4.66",
     "uvloop": "uvloop>=0.21",
     "yaml": "PyYAML>=5.1",

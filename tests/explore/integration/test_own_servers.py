@@ -85,7 +85,7 @@ def test_the_usual_addresses_lead_to_the_search_in_each_language(tmp_path: Path)
     output = search_beside_own_servers(
         tmp_path, "user without namespaces", [*COMMANDS], services, build, 0, "--init", "--yes"
     )
-    assert "ok: 3 of the first 3 requests have written" in output
+    assert "ok: 4 of 4 routes have written, in 4 requests" in output
 
 
 def test_only_host_network_reaches_the_developers_servers(tmp_path: Path) -> None:

@@ -83,8 +83,10 @@ django.core.management.execute_from_command_line()
     "settings.py": """
 import os
 SECRET_KEY, DEBUG, ROOT_URLCONF = "example", True, "urls"
+ALLOWED_HOSTS = ["shop.example"]
 INSTALLED_APPS = [f"django.contrib.{name}" for name in ("auth", "contenttypes", "sessions")]
 MIDDLEWARE = [
+    "django.middleware.common.CommonMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
@@ -193,9 +195,41 @@ def test_django_tests_share_the_temporary_database_and_never_use_the_developers(
 ) -> None:
     monkeypatch.setenv("PATH", path_with_postgres())
     scenario = write_project(tmp_path, DJANGO_PROJECT)
-    assert "2 of the first 2 requests have written" in explore(scenario, 0, "--init", "--yes", VIRTUAL_ENV="active")
+    assert "1 of 1 routes have written, in 2 requests" in explore(scenario, 0, "--init", "--yes", VIRTUAL_ENV="active")
     assert (tmp_path / "passed").exists()
 
     scenario.write_text(scenario.read_text().replace('SHOP_DB_ENGINE = "postgres"', "").replace("schema =", "# "))
     (tmp_path / "conftest.py").write_text("import pytest\n@pytest.fixture(scope='session')\ndef django_db_setup(): 0")
     assert "(sqlite) is not one of the search's servers" in explore(scenario, 3, "--init", "--yes")
+
+
+def test_the_trial_fails_with_the_responses_if_most_routes_write_nothing(tmp_path: Path) -> None:
+    test = """
+from shop import app
+
+def test_routes():
+    for path in ("/count", "/pay", "/ship"):
+        app.test_client().post(path, data={"by": 2}, base_url="http://shop.example")
+"""
+    refusal = "app.post('/<name>')(lambda name: (f'no login at {flask.request.host}', 401))"
+    files = FLASK_PROJECT | {"shop.py": FLASK_PROJECT["shop.py"] + refusal, "tests/test_shop.py": test}
+    output = explore(write_project(tmp_path, files), 3, "--init", "--yes", VIRTUAL_ENV="active")
+    assert "only 1 of 3 routes have written" in output
+    assert output.index("POST /pay: status 401 no login at shop.example") < output.index("Check their login")
+    assert "SQLite" not in output
+
+
+@pytest.mark.skipif(bool(why_no_postgres()), reason="needs PostgreSQL")
+def test_the_trial_points_the_variables_at_the_projects_database(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", path_with_postgres())
+    files = {
+        "requirements.txt": "flask\npsycopg\n",
+        "tables.sql": "create table sales (amount int)",
+        "shop.py": DROPPING_PROJECT["shop.py"].replace("connect()", "connect(dbname='shop')"),
+        "test_shop.py": "import shop\nclient = shop.app.test_client()\ndef test_sell(): client.post('/sell')",
+    }
+    scenario = write_project(tmp_path, files)
+    assert "The scenario works" in explore(scenario, 0, "--init", "--yes", VIRTUAL_ENV="active")
+    assert 'PGDATABASE = "shop"' in scenario.read_text()

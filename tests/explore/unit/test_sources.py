@@ -1,26 +1,25 @@
 """The parts of the sources of requests that need no application."""
 
 import asyncio
+import email
 import json
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from quorate.errors import UsageError
 from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.requests import openapi
+from quorate.explore.requests import har, openapi
+from quorate.explore.requests.evidence import summary_of
 from quorate.explore.requests.har import Replacements, SavedResponse
 from quorate.explore.requests.known_ids import KnownIds
 from quorate.explore.requests.login import header_candidates, verified_login
 from quorate.explore.requests.plugins.quorate_sampling import routes_of
 
-DOCUMENT = b"""
-swagger: "2.0"
-basePath: /v1
-securityDefinitions: {key: {type: apiKey, in: header, name: x-token}}
-paths: {"/users/{name}": {put: {}}, /users/me: {put: {}}}
-"""
+DOCUMENT = openapi.Document(
+    [openapi.ApiOperation("PUT", path) for path in ("/v1/users/me", "/v1/订单", "/v1/users/{id}")], ["x-token"]
+)
 
 
 def request(target: str, body: str = "") -> WebRequest:
@@ -29,16 +28,15 @@ def request(target: str, body: str = "") -> WebRequest:
 
 @pytest.mark.parametrize(
     ("target", "route"),
-    [("/v1/users/me?a=/", "PUT /v1/users/me"), ("/v1/users/%2F", "PUT /v1/users/{id}"), ("/v1", "None")],
+    [
+        ("/v1/users/me?a=/", "PUT /v1/users/me"),
+        ("/v1/users/%2F", "PUT /v1/users/{id}"),
+        ("/v1", "None"),
+        ("/v1/%E8%AE%A2%E5%8D%95", "PUT /v1/订单"),
+    ],
 )
 def test_a_request_gets_the_most_exact_route(target: str, route: str) -> None:
-    assert str(openapi.parse(DOCUMENT, "").operation_of(request(target))) == route
-
-
-@pytest.mark.parametrize("content", [b"", b"<html>", b"{", b'{"paths": {}}', b"paths: 3"])
-def test_another_file_is_no_document(content: bytes) -> None:
-    with pytest.raises(UsageError, match="api.json: expected an OpenAPI document"):  # noqa: RUF043
-        openapi.parse(content, "api.json")
+    assert str(DOCUMENT.operation_of(request(target))) == route
 
 
 @pytest.mark.parametrize(
@@ -51,7 +49,7 @@ def test_another_file_is_no_document(content: bytes) -> None:
     ],
 )
 def test_a_login_may_print_a_response_a_token_or_headers(output: str, headers: list[tuple[bytes, bytes]]) -> None:
-    assert headers in list(header_candidates(output, openapi.parse(DOCUMENT, "")))
+    assert headers in list(header_candidates(output, DOCUMENT))
 
 
 @pytest.mark.parametrize("body", [b'{"data": {"list": [{"id": "ann"}]}}', b'{"users": [{"name": "users/ann"}]}'])
@@ -93,7 +91,7 @@ def test_the_routes_of_a_test_are_read_from_its_source() -> None:
 
 @pytest.mark.parametrize("success", [0, "SUCCESS", "A100"])
 def test_a_route_that_reports_an_error_is_no_probe_for_the_login(success: object) -> None:
-    document = openapi.parse(b"paths: {/info: {get: {}}, /orders: {get: {}}, /stock: {get: {}}}", "")
+    document = openapi.Document([openapi.ApiOperation("GET", path) for path in ("/info", "/orders", "/stock")], ())
 
     async def send(sent: WebRequest) -> WebExchange:
         exchange = WebExchange(sent.method, sent.target)
@@ -104,3 +102,52 @@ def test_a_route_that_reports_an_error_is_no_probe_for_the_login(success: object
     login = asyncio.run(verified_login("example-token", document, "web", send))
     assert login is not None
     assert login.probe.target == b"/stock"
+
+
+def saved_session(folder: Path, *changes: dict[str, Any]) -> har.SavedSession:
+    """Read a HAR file with one POST request for each item of ``changes``."""
+    entries = [
+        {
+            "startedDateTime": each.pop("time", "2027-01-01T00:00:00Z"),
+            "request": {"method": "POST", "url": "http://shop.example/sell", "headers": []} | each,
+            "response": {"status": 200, "headers": []},
+        }
+        for each in changes
+    ]
+    (folder / "a.har").write_text(json.dumps({"log": {"entries": entries}}))
+    return har.read(folder / "a.har", "")
+
+
+def test_a_har_form_without_text_gets_the_encoding_of_its_type(tmp_path: Path) -> None:
+    fields = [{"name": "units", "value": "1&2"}, {"name": "photo", "fileName": 'a".png', "contentType": "image/png"}]
+    types = ("multipart/form-data; boundary=cut", "application/x-www-form-urlencoded")
+    session = saved_session(tmp_path, *({"postData": {"mimeType": name, "params": fields}} for name in types))
+    multipart, plain = (exchange.request for exchange in session.exchanges)
+    form = email.message_from_bytes(b"Content-Type: %s\r\n\r\n%s" % (multipart.header(b"content-type"), multipart.body))
+    parts = [(part.get_payload(), part.get_filename()) for part in form.walk() if not part.is_multipart()]
+    assert parts == [("1&2", None), ("", "a%22.png")]
+    assert (plain.header(b"content-type").decode(), plain.body) == (types[1], b"units=1%262&photo=")
+
+
+def test_a_har_file_names_the_writes_that_it_leaves_out(tmp_path: Path) -> None:
+    session = saved_session(tmp_path, {}, {"url": "http://shop.example?a"}, {"url": "http://shop.example:81/pay"})
+    assert [exchange.request.target for exchange in session.exchanges] == [b"/sell", b"/?a"]
+    assert session.other_writes == ["1 to shop.example:81"]
+
+
+def test_a_har_file_may_have_time_zones_cookie_lists_and_binary_bodies(tmp_path: Path) -> None:
+    earlier = {"time": "2027-01-01T07:00:00+08:00", "postData": {"text": "/w==", "encoding": "base64"}}
+    first, second = saved_session(tmp_path, {"cookies": [{"name": "a", "value": "1"}]}, earlier).exchanges
+    assert (first.request.body, second.cookies) == (b"\xff", {"a": "1"})
+
+
+@pytest.mark.parametrize(
+    ("body", "shown"),
+    [
+        (b'{"error":"\\u5e93\\u5b58","token":"0123456789abcdef01234567"}', '{"error": "库存", "token": "***"}'),
+        (b"<html><style>a {}</style><h1>Bad &amp; wrong</h1>", "Bad & wrong"),
+        (b"\x1f\x8b\x08\x00", ""),
+    ],
+)
+def test_a_response_is_shown_without_markup_and_tokens(body: bytes, shown: str) -> None:
+    assert summary_of(WebExchange("POST", b"/", 400, body=bytearray(body))) == f"status 400 {shown}".strip()

@@ -1,9 +1,10 @@
 """A scenario that is being written."""
 
-import json
 import shlex
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
+
+import tomli_w
 
 
 @dataclass
@@ -12,8 +13,8 @@ class Draft:
 
     framework: str
     web: str
-    dependencies: str
-    """The text of the files that list the project's libraries."""
+    libraries: list[str] = field(default_factory=list)
+    """The names of the libraries that the project uses."""
     port: int = 0
     services: list[str] = field(default_factory=list)
     build: str = ""
@@ -26,6 +27,8 @@ class Draft:
     env: dict[str, str] = field(default_factory=dict)
     database: str = ""
     """The database that the application's own settings name."""
+    creates_tables: bool = False
+    """Whether the application's settings tell it to run its SQL files itself."""
     notes: list[str] = field(default_factory=list)
     """Things that the user may have to do."""
 
@@ -42,22 +45,26 @@ class Draft:
             "one_copy": self.one_copy,
         }
         lines = [f"# A scenario for `quorate explore`. The project uses {self.framework}."]
-        lines += [f"# {note}" for note in self.notes]
-        lines += [f"{key} = {_toml(value)}" for key, value in keys.items() if value]
+        lines += [_comment(note) for note in self.notes]
+        lines += [_toml({key: value for key, value in keys.items() if value})]
         if not (self.traffic or self.har or self.openapi):
             lines.append('# traffic = "curl -fsS -XPOST $WEB/orders"  # any command that sends requests to $WEB')
         if self.openapi:
             lines.append(
                 "# login = \"curl -fsS $WEB/login --json '{…}'\"  # prints the token for the generated requests"
             )
-        web = f"{{ command = {_toml(self.web)}, port = {self.port} }}" if self.port else _toml(self.web)
-        lines += ["", "[apps]", f"web = {web}", *(f"{name} = {_toml(text)}" for name, text in self.workers.items())]
-        lines += ["", "[env]", *(f"{name} = {_toml(value)}" for name, value in self.env.items())]
+        web = {"command": self.web, "port": self.port} if self.port else self.web
+        lines += ["", _toml({"apps": {"web": web, **self.workers}, "env": self.env})]
         return "\n".join(lines) + "\n"
 
 
-def _toml(value: str | list[str]) -> str:
-    return json.dumps(value, ensure_ascii=False)
+def _toml(table: dict[str, object]) -> str:
+    return tomli_w.dumps(table).rstrip("\n")
+
+
+def _comment(text: str) -> str:
+    """Return a comment of one line. A note may quote the project, so a line break must not end it."""
+    return "# " + "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
 
 
 def in_folder(folder: PurePosixPath, command: str) -> str:
@@ -66,4 +73,5 @@ def in_folder(folder: PurePosixPath, command: str) -> str:
 
 
 def quoted(path: PurePosixPath) -> str:
-    return shlex.quote(str(path))
+    """Return a path as one word of a command, which cannot be taken for an option."""
+    return shlex.quote(f"./{path}" if str(path).startswith("-") else str(path))

@@ -3,6 +3,7 @@
 import re
 
 from quorate.explore.init.draft import Draft, in_folder, quoted
+from quorate.explore.init.libraries import libraries
 from quorate.explore.init.project import Project
 
 
@@ -16,6 +17,6 @@ def recognize(project: Project) -> Draft | None:
         likely = (root.name, module[1] if module else "", "server", "api")
         main = next((folder for folder in folders if folder == root or folder.name in likely), folders[0])
         build = f"go build -o $BUILD/server ./{quoted(main.relative_to(root))}".removesuffix("/.")
-        direct = "\n".join(line for line in text.splitlines() if "// indirect" not in line)
-        return Draft("Go", in_folder(root, "PORT=$PORT $BUILD/server"), direct, build=in_folder(root, build))
+        web = in_folder(root, "PORT=$PORT $BUILD/server")
+        return Draft("Go", web, libraries(project, [manifest]), build=in_folder(root, build))
     return None

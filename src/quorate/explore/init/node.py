@@ -1,9 +1,10 @@
 """Recognizes Node.js servers."""
 
 import json
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.explore.init.draft import Draft, in_folder
+from quorate.explore.init.libraries import libraries
 from quorate.explore.init.project import Project
 
 _FRAMEWORKS: Final = {
@@ -32,29 +33,40 @@ _WORKER_SCRIPTS: Final = ("start:worker", "worker")
 _SUPERTEST: Final = 'To use the tests, call supertest with process.env.WEB || app, and set traffic = "npm test".'
 
 
+class _Package(NamedTuple):
+    """The names in a package.json."""
+
+    scripts: list[str]
+    dependencies: list[str]
+    dev_dependencies: list[str]
+
+
+def _package(text: str) -> _Package:
+    root = json.loads(text)
+    return _Package(*([*root.get(key, ())] for key in ("scripts", "dependencies", "devDependencies")))
+
+
 def recognize(project: Project) -> Draft | None:
     for path in project.files("package.json"):
-        try:
-            package = json.loads(project.text(path))
-            libraries = {**package.get("devDependencies", {}), **package.get("dependencies", {})}
-            framework = next(name for key, name in _FRAMEWORKS.items() if key in package["dependencies"])
-            scripts, root = dict(package.get("scripts", {})), path.parent
-        except (ValueError, TypeError, LookupError, AttributeError, StopIteration):
+        package = project.parse(path, _package)
+        framework = next((name for key, name in _FRAMEWORKS.items() if package and key in package.dependencies), None)
+        if package is None or framework is None:
             continue
+        scripts, used, root = package.scripts, [*package.dependencies, *package.dev_dependencies], path.parent
         start = next((f"npm run {name}" for name in ("start:prod", "start") if name in scripts), "node .")
         installers = [command for file, command in _INSTALLERS.items() if project.has(root / file)]
         steps = [] if project.has(root / "node_modules") else installers[:1]
         steps += ["npm run build"] if "build" in scripts else []
         migrations = [f"npm run {name}" for name in _MIGRATION_SCRIPTS if name in scripts]
-        migrations += [command for library, command in _MIGRATIONS.items() if library in libraries]
+        migrations += [command for library, command in _MIGRATIONS.items() if library in used]
         workers = [name for name in _WORKER_SCRIPTS if name in scripts]
         return Draft(
             framework,
             in_folder(root, f"PORT=$PORT {start}"),
-            json.dumps([*libraries]) + project.text(*project.files("schema.prisma")),
+            [*libraries(project, project.files("schema.prisma")), *used],
             build=in_folder(root, " && ".join(steps)),
             schema=in_folder(root, "".join(migrations[:1])),
             workers={name.replace(":", "-"): in_folder(root, f"npm run {name}") for name in workers[:1]},
-            notes=[_SUPERTEST] if "supertest" in libraries else [],
+            notes=[_SUPERTEST] if "supertest" in used else [],
         )
     return None

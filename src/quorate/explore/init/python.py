@@ -5,9 +5,10 @@ import re
 import shlex
 import shutil
 from pathlib import PurePosixPath
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.explore.init.draft import Draft, in_folder, quoted
+from quorate.explore.init.libraries import libraries
 from quorate.explore.init.project import Project
 
 _MANIFESTS: Final = ("pyproject.toml", "requirements*.txt", "Pipfile", "setup.py", "setup.cfg")
@@ -31,81 +32,113 @@ _WORKERS: Final = (
     ("worker", r"^DRAMATIQ_BROKER\b", "manage.py rundramatiq --processes 1"),
     ("worker", r"^Q_CLUSTER\b", "manage.py qcluster"),
 )
-_WRITING_TEST: Final = r"(?:client\w*|self)\.(?:post|put|patch|delete)\("
+_WRITING_TEST: Final = r"(?:client\w*(?:\(\))?|self)\.(?:post|put|patch|delete)\("
+
+
+class _Application(NamedTuple):
+    """A web application, and the folder in which its commands run."""
+
+    framework: str
+    root: PurePosixPath
+    name: str = ""
+    """``module:variable`` or ``module:factory()``, except for Django."""
 
 
 def recognize(project: Project) -> Draft | None:
-    manifests = project.files(*_MANIFESTS)
-    root = next((path.parent for path in [*manifests, *project.files("manage.py")]), PurePosixPath())
-    build, python = _environment(project, root)
-    dependencies = project.text(*manifests, *(path for path in project.files("*.txt") if "requirements" in path.parts))
-    draft = _django(project, root, python) or _fastapi(project, root, python) or _flask(project, root, python)
-    if draft is None:
+    application = _django(project) or _find(project, "FastAPI") or _find(project, "Flask")
+    if application is None:
         return None
-    draft.dependencies, draft.build = dependencies, build
-    if not draft.schema and project.has(root / "alembic.ini"):
-        draft.schema = f"{python} -m alembic upgrade head"
+    root = application.root
+    build, python = _environment(project, root)
+    web, schema = _commands(project, application, python)
+    manifests = project.files(*_MANIFESTS)
+    manifests += [path for path in project.files("*.txt") if "requirements" in path.parts]
+    # The application's own manifests come first, because the first driver selects the database.
+    manifests.sort(key=lambda path: root not in path.parents)
+    draft = Draft(application.framework, in_folder(root, web), libraries(project, manifests), build=build)
+    draft.schema = in_folder(root, schema)
     for name, pattern, arguments in _WORKERS:
         for path, found in project.search(pattern, "*.py"):
-            command = f"{python} {arguments.format(*found.groups(), module=_module(path, root))}"
-            draft.workers[name] = in_folder(root, command)
-    if tests := {str(path.parent) for path, _ in project.search(_WRITING_TEST, "*.py", in_tests=True)}:
-        folder = os.path.relpath(os.path.commonpath(tests) or ".", root)
-        draft.traffic = f"{python} -m pytest {shlex.quote(folder)}"
-        if draft.framework == "Django" and "DJANGO_SETTINGS_MODULE" not in project.text(
-            *project.files("*.ini", "*.toml", "*.cfg")
-        ):
-            for _, found in project.search(r"""DJANGO_SETTINGS_MODULE["'], *["']([\w.]+)""", "manage.py"):
-                draft.traffic += f" --ds {found[1]} -o python_files='test*.py'"
-        if draft.framework == "Django" and "pytest-django" not in dependencies:
-            draft.notes.append("The tests need pytest-django. Install it beside the project's packages.")
-    draft.build, draft.schema = in_folder(root, draft.build), in_folder(root, draft.schema)
-    draft.web, draft.traffic = in_folder(root, draft.web), in_folder(root, draft.traffic)
+            if root in path.parents:
+                command = f"{python} {arguments.format(*found.groups(), module=_module(path, root))}"
+                draft.workers[name] = in_folder(root, command)
+    _add_tests(draft, project, root, python)
     return draft
 
 
+def _add_tests(draft: Draft, project: Project, root: PurePosixPath, python: str) -> None:
+    tests = {path for path, _ in project.search(_WRITING_TEST, "*.py", in_tests=True)}
+    tests = {path for path in tests if root in path.parents} or tests
+    if not tests:
+        return
+    folder = PurePosixPath(os.path.relpath(os.path.commonpath([path.parent for path in tests]) or ".", root))
+    command = f"{python} -m pytest {quoted(folder)}"
+    if draft.framework == "Django":
+        if not any(project.search(r"^\s*DJANGO_SETTINGS_MODULE\s*=", "*.ini", "*.toml", "*.cfg")):
+            found = re.search(r"""DJANGO_SETTINGS_MODULE["'],\s*["'](\w[\w.]*)""", project.code(root / "manage.py"))
+            command += f" --ds {found[1]} -o python_files='test*.py'" if found else ""
+        if "pytest-django" not in [name.replace("_", "-") for name in draft.libraries]:
+            draft.notes.append("The tests need pytest-django. Install it beside the project's packages.")
+    draft.traffic = in_folder(root, command)
+
+
 def _environment(project: Project, root: PurePosixPath) -> tuple[str, str]:
-    """Return the command that installs the project's packages, if that is needed, and the one that runs Python."""
-    for folder in (root / ".venv", root / "venv", PurePosixPath(".venv")):
-        if project.has(folder / "bin/python"):
-            return "", os.path.relpath(folder / "bin/python", root)
+    """Return the command that installs the project's packages, if that is needed, and the one that runs Python.
+
+    The environment or the lock file may be above the application's folder, as in a workspace.
+    """
+    folders = [root, *root.parents]
+    for python in (folder / name / "bin/python" for folder in folders for name in (".venv", "venv")):
+        if project.has(python):
+            return "", os.path.relpath(python, root)
     if "VIRTUAL_ENV" not in os.environ and "CONDA_PREFIX" not in os.environ:
-        for file, program, build, python in _INSTALLERS:
-            if project.has(root / file) and shutil.which(program):
-                return build, python
+        for folder in folders:
+            for file, program, build, command in _INSTALLERS:
+                if project.has(folder / file) and shutil.which(program):
+                    if command.startswith(".venv"):
+                        command = os.path.relpath(folder / command, root)
+                    # In a member of a workspace, uv installs that member's packages.
+                    return in_folder(root if program == "uv" else folder, build), command
     return "", "python3"
 
 
-def _django(project: Project, root: PurePosixPath, python: str) -> Draft | None:
+def _commands(project: Project, application: _Application, python: str) -> tuple[str, str]:
+    """Return the commands for the web app and the migrations."""
+    framework, root, name = application
+    if framework == "Django":
+        return f"{python} manage.py runserver --noreload 127.0.0.1:$PORT", f"{python} manage.py migrate"
+    schema = f"{python} -m alembic upgrade head" if project.has(root / "alembic.ini") else ""
+    if framework == "FastAPI":
+        factory = " --factory" if name.endswith("()") else ""
+        return f"{python} -m uvicorn {name.removesuffix('()')}{factory} --port $PORT", schema
+    flask = f"FLASK_APP={name.removesuffix('()')} {python} -m flask"
+    if project.has(root / "migrations/env.py") and not schema:
+        schema = f"{flask} db upgrade"
+    return f"{flask} run --no-reload --port $PORT", schema
+
+
+def _django(project: Project) -> _Application | None:
     for path, _ in project.search("DJANGO_SETTINGS_MODULE|django.core", "manage.py"):
-        manage = f"{python} {quoted(PurePosixPath(os.path.relpath(path, root)))}"
-        return Draft("Django", f"{manage} runserver --noreload 127.0.0.1:$PORT", "", schema=f"{manage} migrate")
+        return _Application("Django", path.parent)
     return None
 
 
-def _fastapi(project: Project, root: PurePosixPath, python: str) -> Draft | None:
-    if app := _application(project, root, "FastAPI"):
-        factory = " --factory" if app.endswith("()") else ""
-        return Draft("FastAPI", f"{python} -m uvicorn {app.removesuffix('()')}{factory} --port $PORT", "")
-    return None
+def _find(project: Project, framework: str) -> _Application | None:
+    """Return the application of FastAPI or Flask. It runs in the nearest folder with a manifest or migrations."""
 
+    def application(path: PurePosixPath, name: str) -> _Application:
+        roots = {file.parent for file in project.files(*_MANIFESTS, "alembic.ini")}
+        # A folder with __init__.py is a package, whose modules import each other through its name.
+        roots = {root for root in roots if not project.has(root / "__init__.py")}
+        root = next((folder for folder in path.parents if folder in roots), PurePosixPath())
+        return _Application(framework, root, f"{_module(path, root)}:{name}")
 
-def _flask(project: Project, root: PurePosixPath, python: str) -> Draft | None:
-    if app := _application(project, root, "Flask"):
-        flask = f"FLASK_APP={app.removesuffix('()')} {python} -m flask"
-        schema = f"{flask} db upgrade" if project.has(root / "migrations/env.py") else ""
-        return Draft("Flask", f"{flask} run --no-reload --port $PORT", "", schema=schema)
-    return None
-
-
-def _application(project: Project, root: PurePosixPath, framework: str) -> str:
-    """Return ``module:variable`` or ``module:factory()`` for the application, or an empty string."""
     for path, found in project.search(rf"^(\w+)(?:: \w+)? = [\w.]*{framework}\(", "*.py"):
-        return f"{_module(path, root)}:{found[1]}"
+        return application(path, found[1])
     for path, found in project.search(r"^def ((?:create|make|get)_app\w*)\(", "*.py"):
-        if re.search(rf"{framework}\(", project.text(path)):
-            return f"{_module(path, root)}:{found[1]}()"
-    return ""
+        if f"{framework}(" in project.code(path):
+            return application(path, f"{found[1]}()")
+    return None
 
 
 def _module(path: PurePosixPath, root: PurePosixPath) -> str:

@@ -4,20 +4,21 @@ import re
 import shlex
 import shutil
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from functools import partial
+from pathlib import PurePosixPath
 from typing import Any, Final
 
-import yaml
-
+from quorate.cluster.compose.text import Interpolation, Override, parse_yaml
 from quorate.explore.init import go, node, python, spring
 from quorate.explore.init.draft import Draft, quoted
 from quorate.explore.init.project import Project, is_test
+from quorate.explore.requests import openapi
 
 _ECOSYSTEMS: Final = (spring, python, go, node)
 """Node.js is last, because the other projects often have a package.json for their pages."""
 _SQL: Final = ("postgres", "mysql", "mariadb")
 _LIBRARIES: Final = {
-    "postgres": r'psycopg|asyncpg|postgresql|jackc/pgx|lib/pq|driver/postgres|"pg"|"postgres"',
+    "postgres": r"psycopg|asyncpg|postgresql|jackc/pgx|lib/pq|driver/postgres|^pg$|^postgres$",
     "mysql": r"mysql|mariadb",
     "redis": r"redis|valkey|bullmq",
     "kafka": r"kafka|sarama",
@@ -39,6 +40,10 @@ _DATABASE_SWITCH: Final = (
 """Matches a variable that selects the database, and whose default is SQLite."""
 _SERVER_URL: Final = re.compile(r"(jdbc:)?(postgres|mysql|mariadb|redis)[\w+]*://[^$]+")
 _MIGRATES_ITSELF: Final = r"flyway|liquibase|gorm\.io|entgo|golang-migrate|pressly/goose|typeorm"
+_DIALECTS: Final = {"postgres": r"postgres|postgresql|pgsql|pg", "mysql": r"mysql|mariadb"}
+"""The words in the path of a SQL file that name its server."""
+_OTHER_DIALECTS: Final = r"oracle|sqlserver|mssql|sqlite|h2|hsql|hsqldb|derby|db2|dm|dameng|kingbase|opengauss"
+_ONLY_MYSQL: Final = re.compile(r"(?i)\bauto_increment\b|\)\s*engine\s*=|create table (if not exists )?`")
 
 
 def draft_for(project: Project) -> Draft | None:
@@ -48,6 +53,7 @@ def draft_for(project: Project) -> Draft | None:
         _add_services(draft, project)
         _add_schema(draft, project)
         _add_sources(draft, project)
+        draft.notes += project.notes
     return draft
 
 
@@ -56,16 +62,21 @@ def _add_services(draft: Draft, project: Project) -> None:
     containers = list(_containers(project))
     found = [*draft.services]
     for container in containers:
-        image = str(container.get("image", "")).rpartition("/")[2].partition(":")[0]
+        image = str(container.get("image") or "").rpartition("/")[2].partition(":")[0]
         found += [name for name, pattern in _IMAGES.items() if re.match(f"(cp-)?({pattern})", image)][:1]
         if re.match(_UNSUPPORTED, image):
             draft.notes.append(
                 f"Quorate has no {image}. If the application needs it, start it, and list it in outside."
             )
-    used = [name for name, pattern in _LIBRARIES.items() if re.search(pattern, draft.dependencies, re.IGNORECASE)]
+    used = [name for library in draft.libraries for name, pattern in _LIBRARIES.items() if re.search(pattern, library)]
     databases = [name for name in [*found, *used] if name.partition(":")[0] in _SQL]
     others = [name for name in dict.fromkeys([*found, *used]) if name.partition(":")[0] not in _SQL]
     draft.services = [*databases[:1], *others] or ["postgres"]
+    drivers = set(used) & set(_SQL)
+    if len(drivers) > 1 and not any(name.partition(":")[0] in _SQL for name in found):
+        draft.notes.append(f"The project has drivers for several databases, so {databases[0]} is only a guess.")
+    if not databases and not others:
+        draft.notes.append("No setting, library or compose file names a server, so PostgreSQL is only a guess.")
     for container in containers:
         if "build" in container:
             draft.env |= {name: url for name, url in _variables(container).items() if _SERVER_URL.fullmatch(url)}
@@ -75,26 +86,38 @@ def _add_services(draft: Draft, project: Project) -> None:
 
 def _containers(project: Project) -> Iterator[Mapping[str, Any]]:
     for path in project.files("compose*.y*ml", "docker-compose*.y*ml"):
-        with suppress(yaml.YAMLError, TypeError, LookupError, AttributeError):
-            services = {} if is_test(path) else yaml.safe_load(project.text(path))["services"]
-            yield from [container for container in services.values() if isinstance(container, dict)]
+        if not is_test(path):
+            yield from project.parse(path, partial(_parse_compose, str(path))) or ()
+
+
+def _parse_compose(file: str, text: str) -> list[Mapping[str, Any]]:
+    services = _untagged((parse_yaml(text, file) or {}).get("services")) or {}
+    containers = [
+        {key: _untagged(value) for key, value in (_untagged(container) or {}).items()}
+        for container in services.values()
+    ]
+    return [container | {"image": Interpolation({}).apply(container.get("image"))} for container in containers]
+
+
+def _untagged(value: Any) -> Any:
+    return value.value if isinstance(value, Override) else value
 
 
 def _variables(container: Mapping[str, Any]) -> dict[str, str]:
     variables = container.get("environment") or {}
     pairs = variables.items() if isinstance(variables, dict) else [str(line).partition("=")[::2] for line in variables]
-    return {name: str(value) for name, value in pairs if str(name).isidentifier()}
+    return {str(name): str(value) for name, value in pairs if str(name).isidentifier()}
 
 
 def _add_schema(draft: Draft, project: Project) -> None:
     """Load the project's SQL files, unless it has migrations or creates its tables itself."""
     service = draft.services[0].partition(":")[0]
-    if draft.schema or service not in _SQL or re.search(_MIGRATES_ITSELF, draft.dependencies):
+    has_migrations = any(re.search(_MIGRATES_ITSELF, library) for library in draft.libraries)
+    if draft.schema or service not in _SQL or has_migrations or draft.creates_tables:
         return
     files = [path for path, _ in project.search(r"(?is)\A.*?create table", "*.sql")]
     embedded = {path.parent for path, _ in project.search(r"^//go:embed", "*.go")}
-    foreign = r"oracle|sqlserver|sqlite|h2|" + ("mysql|mariadb" if service == "postgres" else "postgres|pgsql")
-    files = [path for path in files if embedded.isdisjoint(path.parents) and not re.search(foreign, str(path).lower())]
+    files = _in_dialect([path for path in files if embedded.isdisjoint(path.parents)], service, project)
     if not files:
         return
     names = " ".join(quoted(path) for path in files if path.parent == files[0].parent)
@@ -109,14 +132,31 @@ def _add_schema(draft: Draft, project: Project) -> None:
         )
 
 
+def _in_dialect(files: list[PurePosixPath], service: str, project: Project) -> list[PurePosixPath]:
+    """Return the SQL files whose paths name the server, or else those that show no sign of another."""
+
+    def names(path: PurePosixPath, dialects: str) -> bool:
+        return bool(re.search(rf"(?<![a-z])({dialects})(?![a-z])", str(path).lower()))
+
+    own, other = ("postgres", "mysql") if service == "postgres" else ("mysql", "postgres")
+    files = [path for path in files if not names(path, f"{_DIALECTS[other]}|{_OTHER_DIALECTS}")]
+    if service == "postgres":
+        files = [path for path in files if not _ONLY_MYSQL.search(project.code(path))]
+    return [path for path in files if names(path, _DIALECTS[own])] or files
+
+
 def _add_sources(draft: Draft, project: Project) -> None:
     draft.har = "".join(map(str, project.files("*.har")[:1]))
-    for path in project.files("*postman_collection.json")[:1] if not draft.traffic else ():
-        draft.traffic = f"newman run {quoted(path)} --env-var baseUrl=$WEB"
-        draft.notes.append("Postman's scripts need newman. Install it with: npm install --global newman")
-    documents = project.search(
-        r"""\A(?s:.*?)^\s*["']?(swagger|openapi)["']?\s*:""",
-        *(f"*{name}*.{suffix}" for name in ("openapi", "swagger") for suffix in ("json", "yaml", "yml")),
-    )
     if not draft.traffic and not draft.har:
-        draft.openapi = next((str(path) for path, _ in documents), draft.openapi)
+        names = [f"*{name}*.{suffix}" for name in ("openapi", "swagger") for suffix in ("json", "yaml", "yml")]
+        files = [path for path in project.files(*names) if not is_test(path)]
+        documents = (str(path) for path in files if openapi.is_document(project.text(path)))
+        # The document that the app serves is current, and has its context path.
+        draft.openapi = draft.openapi or next(documents, "")
+    for path in project.files("*postman_collection.json")[:1] if not draft.traffic else ():
+        command = f"newman run {quoted(path)} --env-var baseUrl=$WEB"
+        if shutil.which("newman") or not (draft.openapi or draft.har):
+            draft.traffic = command
+        else:
+            draft.notes.append(f"To use the Postman collection too, set traffic to: {command}")
+        draft.notes.append("Postman's scripts need newman. Install it with: npm install --global newman")

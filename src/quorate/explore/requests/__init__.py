@@ -22,4 +22,5 @@ The modules are:
 - ``openapi`` lets Schemathesis generate requests, ``login`` keeps them logged in, and ``known_ids`` points them at
   existing entries.
 - ``har`` repeats a session that a browser has exported.
+- ``evidence`` shows responses in error messages.
 """

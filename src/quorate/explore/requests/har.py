@@ -12,6 +12,7 @@ import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
@@ -27,6 +28,7 @@ _NOT_REPEATED: Final = re.compile(
 )
 _STATIC_TYPES: Final = ("script", "stylesheet", "image", "font", "media", "websocket", "eventsource")
 _TOKEN: Final = re.compile(r"(?=[\w.+/-]*(?:\d|[A-Z]))[\w.+/-]{16,}={0,2}")
+_BOUNDARY: Final = "quorate-form-boundary"
 _CANDIDATES_MAX: Final = 32
 _CONTEXT: Final = 24
 """The number of characters before a token that identify its place in a page."""
@@ -61,45 +63,102 @@ class SavedExchange(NamedTuple):
     response: SavedResponse
 
 
-def read(path: Path, base: str) -> tuple[str, list[SavedExchange]]:
-    """Return the URL of the application in a file, and the requests to it. Raises UsageError.
+class SavedSession(NamedTuple):
+    """The content of a file."""
+
+    base: str
+    """The URL of the application."""
+    exchanges: Sequence[SavedExchange]
+    other_writes: Sequence[str]
+    """The hosts that have got writing requests outside ``base``, each with their number."""
+
+
+def read(path: Path, base: str) -> SavedSession:
+    """Return the requests to the application in a file. Raises UsageError.
 
     If ``base`` is empty, the application is the host that has got the most writing requests.
     """
     try:
-        entries = json.loads(path.read_text(encoding="utf-8-sig"))["log"]["entries"]
-        entries = [entry for entry in entries if entry.get("_resourceType") not in _STATIC_TYPES]
+        entries = json.loads(path.read_bytes())["log"]["entries"]
         writes = [entry["request"]["url"] for entry in entries if entry["request"]["method"] not in SAFE_METHODS]
-        origins = Counter("{0.scheme}://{0.netloc}".format(urlsplit(url)) for url in writes)
+        origins = Counter(map(_origin, writes))
         base = base.rstrip("/") or max(origins, key=origins.__getitem__, default="")
-        if not any(url.startswith(f"{base}/") for url in writes):
+        if not any(_target(url, base) for url in writes):
             raise UsageError(
                 f"{path}: expected a POST, PUT, PATCH or DELETE to {base or 'the application'}, found none"
             )
-        entries = [entry for entry in entries if entry["request"]["url"].startswith(f"{base}/")]
-        return base, [_exchange(entry, base) for entry in sorted(entries, key=lambda entry: entry["startedDateTime"])]
+        entries = [entry for entry in entries if _target(entry["request"]["url"], base) and not _is_static(entry)]
+        entries.sort(key=lambda entry: datetime.fromisoformat(entry["startedDateTime"]).timestamp())
+        others = Counter(urlsplit(url).netloc.rpartition("@")[2] for url in writes if not _target(url, base))
+        skipped = [f"{count} to {host}" for host, count in others.items()]
+        return SavedSession(base, [_exchange(entry, base) for entry in entries], skipped)
     except OSError as error:
         raise UsageError(f"{path}: {error.strerror}, expected a HAR file") from None
-    except (ValueError, LookupError, TypeError, AttributeError) as error:
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
         raise UsageError(f"{path}: expected a HAR file, but its content is invalid: {error}") from None
 
 
+def _origin(url: str) -> str:
+    return "{0.scheme}://{0.netloc}".format(urlsplit(url))
+
+
+def _target(url: str, base: str) -> str:
+    """Return the path and the query of a URL below ``base``, or an empty string for any other URL."""
+    rest = url.removeprefix(base).partition("#")[0]
+    return f"/{rest.removeprefix('/')}" if url.startswith(base) and rest[:1] in ("", "/", "?") else ""
+
+
+def _is_static(entry: Mapping[str, Any]) -> bool:
+    return entry.get("_resourceType") in _STATIC_TYPES and entry["request"]["method"] in SAFE_METHODS
+
+
 def _exchange(entry: Mapping[str, Any], base: str) -> SavedExchange:
-    request, response, form = entry["request"], entry["response"], entry["request"].get("postData") or {}
-    body = form.get("text") or urlencode([(each["name"], each.get("value", "")) for each in form.get("params", ())])
-    headers = [(each["name"], each["value"]) for each in request["headers"]]
+    request, response = entry["request"], entry["response"]
+    headers = _pairs(request["headers"])
     sent = "; ".join(value for name, value in headers if name.lower() == "cookie")
+    cookies = dict(cookie.partition("=")[::2] for cookie in sent.split("; ") if cookie)
+    form = request.get("postData") or {}
+    content_type = next((value for name, value in headers if name.lower() == "content-type"), form.get("mimeType"))
+    content_type, body = _body(form, content_type or "")
+    headers = [header for header in headers if header[0].lower() != "content-type"]
+    headers += [("Content-Type", content_type)] if content_type else []
     kept = [(name.encode(), value.encode()) for name, value in headers if not _NOT_REPEATED.fullmatch(name)]
-    text = response["content"].get("text") or ""
-    if response["content"].get("encoding") == "base64":
-        text = base64.b64decode(text).decode(errors="replace")
+    text = _content(response.get("content") or {}).decode(errors="replace")
     return SavedExchange(
-        WebRequest(
-            "", request["method"], request["url"].removeprefix(base).partition("#")[0].encode(), kept, body.encode()
-        ),
-        dict(cookie.partition("=")[::2] for cookie in sent.split("; ") if cookie),
-        SavedResponse(response["status"], [(each["name"], each["value"]) for each in response["headers"]], text),
+        WebRequest("", request["method"], _target(request["url"], base).encode(), kept, body),
+        cookies or dict(_pairs(request.get("cookies"))),
+        SavedResponse(response["status"], _pairs(response["headers"]), text),
     )
+
+
+def _pairs(items: Sequence[Mapping[str, str]] | None) -> list[tuple[str, str]]:
+    return [(item["name"], item.get("value", "")) for item in items or ()]
+
+
+def _content(part: Mapping[str, Any]) -> bytes:
+    text: str = part.get("text") or ""
+    return base64.b64decode(text) if part.get("encoding") == "base64" else text.encode(errors="replace")
+
+
+def _body(form: Mapping[str, Any], content_type: str) -> tuple[str, bytes]:
+    """Return the type and the body of a request. A file has either its text or its fields (HAR 1.2, "postData")."""
+    if form.get("text") or not form.get("params"):
+        return content_type, _content(form)
+    if not content_type.lower().startswith("multipart/"):
+        return content_type or "application/x-www-form-urlencoded", urlencode(_pairs(form["params"])).encode()
+    body = "".join(f"--{_BOUNDARY}\r\n{_form_part(field)}\r\n" for field in form["params"]) + f"--{_BOUNDARY}--\r\n"
+    return f"{content_type.partition(';')[0]}; boundary={_BOUNDARY}", body.encode()
+
+
+def _form_part(field: Mapping[str, str]) -> str:
+    """Return a part of a multipart form. Its names are escaped as the HTML standard says."""
+    escapes = str.maketrans({'"': "%22", "\r": "%0D", "\n": "%0A"})
+    head = f'Content-Disposition: form-data; name="{field["name"].translate(escapes)}"'
+    if field.get("fileName"):
+        head += f'; filename="{field["fileName"].translate(escapes)}"'
+    if field.get("contentType"):
+        head += f"\r\nContent-Type: {field['contentType']}"
+    return f"{head}\r\n\r\n{field.get('value', '')}"
 
 
 class Replacements:
@@ -200,8 +259,8 @@ def _send(request: WebRequest, url: str) -> SavedResponse:
 
 def main(path: Path, base: str, url: str) -> int:
     """Send the requests, and print the writing ones that no longer succeed. Return the exit status."""
-    base, exchanges = read(path, base)
-    origin = "{0.scheme}://{0.netloc}".format(urlsplit(base)).encode()
+    base, exchanges, _ = read(path, base)
+    origin = _origin(base).encode()
     replacements, cookies, status = Replacements(), dict[str, str](), 0
     for saved in exchanges:
         headers = [(name, value.replace(origin, url.encode())) for name, value in saved.request.headers]

@@ -114,8 +114,13 @@ def _with_headers(request: WebRequest, headers: Headers) -> WebRequest:
 
 
 async def code_of(request: WebRequest, send: Send) -> ResponseCode | None:
+    response = await probed(request, send)
+    return ResponseCode.of(response) if response else None
+
+
+async def probed(request: WebRequest, send: Send) -> WebExchange | None:
     """Send a request. Return None if its response does not end."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_PROBE_TIMEOUT):
-            return ResponseCode.of(await send(request))
+            return await send(request)
     return None

@@ -28,6 +28,7 @@ from quorate.explore.common.data import DataEntry
 from quorate.explore.common.footprints import stable_name
 from quorate.explore.learn import survey
 from quorate.explore.network.networks import HOST, Endpoint
+from quorate.explore.requests.evidence import with_responses
 from quorate.explore.run.run import Run
 from quorate.explore.run.runner import Runner
 from quorate.explore.services import SERVICES, SQL_SERVICES
@@ -101,6 +102,8 @@ class Recorder:
     Attributes:
         gaps: The reasons why the recording lacks something, which make the search incomplete.
         limits: The other requests that were passed on without a record.
+        last_responses: The latest response of each route that has a writing method, such as POST.
+        writing_routes: The routes for which a request has succeeded, and has written to the search's servers.
     """
 
     def __init__(self, runner: Runner, on_request: Callable[[WebRequest], None]) -> None:
@@ -109,6 +112,8 @@ class Recorder:
         """The number of requests that have reached an app, including those that were not kept."""
         self._sender = Sender()
         self._write_statuses: list[int] = []
+        self.last_responses: dict[str, WebExchange] = {}
+        self.writing_routes: set[str] = set()
         self.gaps: list[str] = []
         self.limits: list[str] = []
         self._streams: set[str] = set()
@@ -186,29 +191,33 @@ class Recorder:
         self.application.require_no_sqlite()
 
     def no_writes_error(self) -> NoRequestsError:
-        statuses = ", ".join(map(str, sorted(set(self._write_statuses)))) or "none was a write"
-        problem = (
-            f"none of the {self.request_count} requests (status {statuses}) wrote to the search's servers, so none "
-            "was replayed. "
-        )
-        databases = {
-            name for gateway in self.application.servers.gateways.values() for name in gateway.databases if name
-        }
-        if len(databases) > 1:
-            problem += (
-                f"Check that schema and the apps use the same database. They have used {', '.join(sorted(databases))}. "
+        problem = f"none of the {self.request_count} requests wrote to the search's servers, so none was replayed"
+        responses = list(self.last_responses.items())
+        advice = self.advice_for(self._write_statuses) if responses else "None of them had a method such as POST."
+        return NoRequestsError("\n".join([self.explained(problem, responses, advice), *self.gaps]))
+
+    def explained(self, problem: str, responses: Sequence[tuple[str, WebExchange]], advice: str) -> str:
+        """Return a problem with its evidence, which is the responses and the apps' output, and then the advice."""
+        return f"{self.deployment.with_outputs(with_responses(problem, responses))}\n{advice}".strip()
+
+    def advice_for(self, statuses: Sequence[int]) -> str:
+        """Return the likely reasons why requests with these statuses have not written, as far as they show any."""
+        advice = []
+        names = {name for gateway in self.application.servers.gateways.values() for name in gateway.databases if name}
+        if len(names) > 1:
+            used = ", ".join(sorted(names))
+            advice.append(f"Check that schema and the apps use the same database. They have used {used}.")
+        if any(status in (401, 403) for status in statuses):
+            remedy = "Set login to a command that logs in" if self.scenario.openapi else "Check their login"
+            advice.append(f"Status 401 or 403 usually means that the requests lack a login or a right. {remedy}.")
+        if not self.has_used_database and (not statuses or min(statuses) < 400):
+            variables = {f"${SERVICES[name].variable}" for name in self.scenario.services or SERVICES}
+            advice.append(
+                "No app has contacted the search's database. If the application keeps its data elsewhere, such as in "
+                "a SQLite file, set the variable that selects its database under [env], or pass it "
+                f"{' or '.join(sorted(variables))}."
             )
-        if all(status >= 400 for status in self._write_statuses):
-            problem += "Check that they can log in" + (", and set login" if self.scenario.openapi else "")
-        else:
-            variables = " or ".join(
-                sorted({f"${SERVICES[name].variable}" for name in self.scenario.services or SERVICES})
-            )
-            problem += (
-                "If they have succeeded, the application keeps its data elsewhere, such as in a SQLite file. Under "
-                f"[env], set the variable that selects its database, or pass it {variables}"
-            )
-        return NoRequestsError("\n".join([self.deployment.with_outputs(problem), *self.gaps]))
+        return " ".join(advice)
 
     @asynccontextmanager
     async def listening(self, sender: Sender) -> AsyncIterator[None]:
@@ -258,7 +267,7 @@ class Recorder:
         await deployment.wait_until(lambda: waiting.has_ended or self._is_stalled(waiting))
         self.application.open_requests.discard(id(waiting))
         if waiting.has_ended:
-            self._count(request, waiting.response.status)
+            self._count(request, waiting.response)
             if self._sender.keeps(request, waiting.response):
                 await self._keep(waiting, run, snapshot, before)
             has_written = any(step.footprint.writes for step in run.trace.steps)
@@ -268,11 +277,13 @@ class Recorder:
             self._set_aside(waiting)
         waiting.may_respond.set()
 
-    def _count(self, request: WebRequest, status: int) -> None:
+    def _count(self, request: WebRequest, response: WebExchange) -> None:
         """Count a response. Raises ApplicationError if the requests seem to change the user's own data."""
         self.request_count += 1
         if request.method not in SAFE_METHODS:
-            self._write_statuses.append(status)
+            self._write_statuses.append(response.status)
+            if response.status not in (307, 308):  # The client sends the same request again.
+                self.last_responses[self._name(request)] = response
         is_seen = self.has_used_database or self.deployment.traffic.write_count > self._earlier_writes
         if not is_seen and sum(status < 400 for status in self._write_statuses) >= _UNSEEN_WRITES_MAX:
             raise self.no_writes_error()
@@ -289,6 +300,8 @@ class Recorder:
         after = await self._runner.servers.read() if has_written or request.method not in SAFE_METHODS else before
         route, steps = self._sender.route_of(request), list(run.trace.steps)
         self.requests.append(RecordedRequest(request, waiting.response.status, snapshot, before, after, steps, route))
+        if waiting.response.status < 400 and any(step.is_effect for step in steps):
+            self.writing_routes.add(name)
 
     async def _wait_for_work(self, run: Run, name: str) -> None:
         """Wait for a request's background work.

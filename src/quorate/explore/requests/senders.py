@@ -1,5 +1,6 @@
 """Runs the scenario's sources of requests, one after another, while a ``Recorder`` records them."""
 
+import codecs
 import json
 import shlex
 from collections import Counter
@@ -16,8 +17,9 @@ from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.requests import har, openapi
+from quorate.explore.requests.evidence import summary_of
 from quorate.explore.requests.known_ids import KnownIds
-from quorate.explore.requests.login import ApiLogin, code_of, verified_login
+from quorate.explore.requests.login import ApiLogin, probed, verified_login
 from quorate.explore.requests.plugins import with_plugins
 from quorate.explore.requests.recorder import NoRequestsError, Recorder, Sender
 from quorate.explore.services import SQL_SERVICES
@@ -30,17 +32,19 @@ _READS_MAX: Final = 2
 """The successful requests that are generated for a route. More would differ only in their random values."""
 
 
-async def record_sources(recorder: Recorder, deadline: float, is_enough: Callable[[], bool] = lambda: False) -> None:
+async def record_sources(recorder: Recorder, deadline: float, is_enough: Callable[[], bool] | None = None) -> None:
     """Record all sources of the scenario. They share the time until the event loop's time reaches ``deadline``.
+
+    With ``is_enough``, only a sample is wanted, so the requests for which no time is left are no gap.
 
     Raises:
         ApplicationError: A source has sent no request, or the application has not used the search's servers.
     """
     scenario = recorder.scenario
     kinds = [(scenario.traffic, TrafficCommand), (scenario.har, HarFile), (scenario.openapi, GeneratedRequests)]
-    senders: list[_CommandSender] = [kind(recorder) for setting, kind in kinds if setting]
+    senders: list[_CommandSender] = [kind(recorder, is_enough) for setting, kind in kinds if setting]
     for index, sender in enumerate(senders):
-        await sender.record(now() + (deadline - now()) / (len(senders) - index), is_enough)
+        await sender.record(now() + (deadline - now()) / (len(senders) - index))
     await recorder.require_writes()
 
 
@@ -50,8 +54,10 @@ class _CommandSender(Sender):
     key: str
     """The source's key in the scenario."""
 
-    def __init__(self, recorder: Recorder) -> None:
+    def __init__(self, recorder: Recorder, is_enough: Callable[[], bool] | None) -> None:
         self._recorder = recorder
+        self._is_sample = is_enough is not None
+        self._is_enough = is_enough or (lambda: False)
         self._scenario = recorder.scenario
         self._entrance = recorder.application.wiring.entrances[0]
         self._app = next(app for app in self._scenario.apps if app.is_web_app)
@@ -65,13 +71,13 @@ class _CommandSender(Sender):
         """Add the gaps and limits to the recorder. ``status`` is None if the time has run out."""
         raise NotImplementedError
 
-    async def record(self, deadline: float, is_enough: Callable[[], bool]) -> None:
+    async def record(self, deadline: float) -> None:
         recorder, scenario = self._recorder, self._scenario
         text, environment = await self.prepare(deadline - now())
         earlier = recorder.request_count
 
         def is_late() -> bool:
-            return recorder.request_count > earlier and (now() > deadline or is_enough())
+            return recorder.request_count > earlier and (now() > deadline or self._is_enough())
 
         def has_ended() -> bool:
             return command.status is not None or is_late() or recorder.seconds_without_request > scenario.timeout
@@ -90,7 +96,7 @@ class _CommandSender(Sender):
             raise NoRequestsError("\n".join([with_output(problem, command.output), *recorder.gaps]))
         if status is None and not is_late():
             recorder.gaps.append(with_output(f"The remaining requests of {self.key}, which {stopped}", command.output))
-        elif not is_enough():
+        elif status is not None or not self._is_sample:
             self.report(status, command.output)
 
     async def _put_back(self, snapshot: Snapshot) -> None:
@@ -128,7 +134,7 @@ class TrafficCommand(_CommandSender):
         return HTTPStatus.NO_CONTENT
 
     def _report_tests(self, tests: int, failed: int, skipped: int) -> None:
-        if skipped:
+        if skipped and not self._is_sample:
             self._recorder.gaps.append(
                 f"The requests of {skipped} of the {tests} tests, which did not fit into a third of the budget. "
                 "The tests that ran were chosen by route."
@@ -157,7 +163,14 @@ class HarFile(_CommandSender):
 
     async def prepare(self, seconds: float) -> tuple[str, Mapping[str, str]]:
         path, base = self._scenario.folder / self._scenario.har, self._scenario.har_base
-        har.read(path, base)
+        session = har.read(path, base)
+        if session.other_writes:
+            skipped = f"The writing requests in {self._scenario.har} outside {session.base}: "
+            skipped += f"{', '.join(session.other_writes)}."
+            if base:
+                self._recorder.limits.append(skipped)
+            else:
+                self._recorder.gaps.append(f"{skipped} Set har_base to confirm which URL is the application's.")
         return shlex.join(
             interpreter.command("-m", har.__name__, str(path), base, self._url)
         ), self._entrance.environment
@@ -181,8 +194,8 @@ class GeneratedRequests(_CommandSender):
 
     key = "openapi"
 
-    def __init__(self, recorder: Recorder) -> None:
-        super().__init__(recorder)
+    def __init__(self, recorder: Recorder, is_enough: Callable[[], bool] | None) -> None:
+        super().__init__(recorder, is_enough)
         self._login: ApiLogin | None = None
         self._ids = KnownIds()
         self._statuses: dict[str, int] = {}
@@ -192,53 +205,73 @@ class GeneratedRequests(_CommandSender):
         self._ending_login: set[str] = set()
 
     async def prepare(self, seconds: float) -> tuple[str, Mapping[str, str]]:
-        scenario = self._scenario
-        path, where = scenario.folder / scenario.openapi, f"{scenario.path}: openapi: {scenario.openapi}"
-        if not path.is_file() and scenario.openapi.startswith("/"):
-            response = await self._recorder.send(WebRequest(self._app.name, "GET", scenario.openapi.encode(), (), b""))
-            if response.status != HTTPStatus.OK:
-                raise UsageError(f"{where}: the app responds with status {response.status}, expected the document")
-            path = Path(
-                self._entrance.environment["SCRATCH"], "openapi.json" if response.body[:1] == b"{" else "openapi.yaml"
+        where = f"{self._scenario.path}: openapi: {self._scenario.openapi}"
+        path, result = await self._document_file(where), Path(self._entrance.environment["SCRATCH"], "routes.json")
+        status, output = await self._run(openapi.reading_command(path, result), "reading the OpenAPI document")
+        if status:
+            raise UsageError(f"{where}: {output.strip()}")
+        self._document = openapi.load(result)
+        unread = [f"{route} ({reason})" for route, reason in self._document.unread if not self._scenario.skips(route)]
+        if unread:
+            self._recorder.gaps.append(
+                f"These routes, whose part of the document is invalid. Repair or skip them: {'; '.join(unread)}."
             )
-            path.write_bytes(response.body)
-        try:
-            self._document = openapi.parse(path.read_bytes(), where)
-        except OSError as error:
-            raise UsageError(f"{where}: {error.strerror}, expected a file, or a path such as /openapi.json") from None
-        if scenario.login:
+        if self._scenario.login:
             self._login = await self._log_in()
         await self._require_temporary_data()
         return openapi.command(path, self._url), self._entrance.environment
+
+    async def _document_file(self, where: str) -> Path:
+        """Return the project's file, or a copy if the app serves the document or it has a byte order mark."""
+        name = self._scenario.openapi
+        path = (self._scenario.folder / name).absolute()
+        if not path.is_file() and name.startswith("/"):
+            response = await self._recorder.send(WebRequest(self._app.name, "GET", name.encode(), (), b""))
+            if response.status != HTTPStatus.OK:
+                raise UsageError(f"{where}: expected the document, but the app responds with {summary_of(response)}")
+            content = bytes(response.body)
+        else:
+            try:
+                content = path.read_bytes()
+            except OSError as error:
+                expected = "expected a file, or a path such as /openapi.json"
+                raise UsageError(f"{where}: {error.strerror}, {expected}") from None
+            if not content.startswith(codecs.BOM_UTF8):  # Schemathesis refuses that mark in JSON.
+                return path
+        return _saved(content.removeprefix(codecs.BOM_UTF8), Path(self._entrance.environment["SCRATCH"]))
+
+    async def _run(self, text: str, name: str) -> tuple[int | None, str]:
+        """Run a command whose requests are not recorded. Return its exit status and its output."""
+        recorder = self._recorder
+        # The second entrance leads to the same process, but not through the recorder.
+        with recorder.open_request(), closing(recorder.application.act(text, 1, {})) as command:
+            await recorder.deployment.wait_until(lambda: command.status is not None, f"{name} did not end")
+            status = command.status
+        return status, command.output
 
     async def _require_temporary_data(self) -> None:
         """Raise ApplicationError unless reading shows that the app uses the search's servers.
 
         Generated requests would otherwise change and delete the developer's own data.
         """
+        responses = []
         for request in self._document.plain_reads(self._app.name):
             if self._recorder.has_used_database:
                 return
-            await code_of(self.adapted(request), self._recorder.send)
+            if response := await probed(self.adapted(request), self._recorder.send):
+                responses.append((f"GET {request.target.decode()}", response))
         if not self._recorder.has_used_database:
             problem = (
                 "no request was generated, because the app has not contacted the search's database, not even for the "
-                "document's GET routes. It may keep its data in a SQLite file. Under [env], set the variable that "
-                "selects its database. If the routes need a login, set login"
+                f"document's {len(responses)} GET routes without parameters"
             )
-            raise ApplicationError(self._recorder.deployment.with_outputs(problem))
+            advice = self._recorder.advice_for([response.status for _, response in responses])
+            raise ApplicationError(self._recorder.explained(problem, responses, advice))
 
     async def _log_in(self) -> ApiLogin:
         recorder = self._recorder
-        # The second entrance leads to the same process, but not through the recorder.
-        _, network, environment, *_ = recorder.application.wiring.entrances[1]
-        with (
-            recorder.open_request(),
-            closing(Command(self._scenario.login, environment, self._scenario.folder, network)) as command,
-        ):
-            await recorder.deployment.wait_until(lambda: command.status is not None, "login did not end")
-            status = command.status
-        login = None if status else await verified_login(command.output, self._document, self._app.name, recorder.send)
+        status, output = await self._run(self._scenario.login, "login")
+        login = None if status else await verified_login(output, self._document, self._app.name, recorder.send)
         if login is None:
             problem = (
                 f"login exited with status {status}"
@@ -248,7 +281,7 @@ class GeneratedRequests(_CommandSender):
                     "successful response with a token, one with cookies from curl -i, or lines such as Authorization: …"
                 )
             )
-            raise ApplicationError(recorder.deployment.with_outputs(with_output(problem, command.output)))
+            raise ApplicationError(recorder.deployment.with_outputs(with_output(problem, output)))
         return login
 
     def route_of(self, request: WebRequest) -> str:
@@ -319,3 +352,9 @@ class GeneratedRequests(_CommandSender):
                 f"{len(refused)} routes, because they have refused the caller. Set login to a command that logs in as "
                 "an administrator, and prints the response."
             )
+
+
+def _saved(document: bytes, folder: Path) -> Path:
+    path = folder / ("openapi.json" if document.lstrip().startswith(b"{") else "openapi.yaml")
+    path.write_bytes(document)
+    return path

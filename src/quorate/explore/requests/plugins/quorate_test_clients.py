@@ -9,6 +9,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import re
 from contextlib import closing, suppress
 from functools import wraps
 from typing import Any, Iterable, NamedTuple  # noqa: UP035
@@ -23,6 +24,8 @@ _CSRF_TOKEN = "q" * 32
 
 _relayed: list[str] = []
 """The method of each request so far."""
+_allowed_hosts: list[str] = []
+"""Django's ALLOWED_HOSTS as the app has them, before the tests add their own."""
 
 
 class _Response(NamedTuple):
@@ -31,9 +34,12 @@ class _Response(NamedTuple):
     body: bytes
 
 
-def _send(method: str, target: str, headers: Iterable[tuple[str, str]] = (), body: bytes = b"") -> _Response:
+def _send(
+    method: str, target: str, headers: Iterable[tuple[str, str]] = (), body: bytes = b"", host: str = ""
+) -> _Response:
     with closing(http.client.HTTPConnection(urlsplit(_WEB).netloc)) as connection:
-        connection.putrequest(method, quote(target, safe=_PATH_CHARACTERS + "?%[]"))
+        connection.putrequest(method, quote(target, safe=_PATH_CHARACTERS + "?%[]"), skip_host=True)
+        connection.putheader("Host", host or urlsplit(_WEB).netloc)
         for name, value in headers:
             if value and name.lower() not in _NOT_RELAYED:
                 connection.putheader(name, value)
@@ -44,12 +50,21 @@ def _send(method: str, target: str, headers: Iterable[tuple[str, str]] = (), bod
         return _Response(response.status, response.getheaders(), response.read())
 
 
-def _relay(origin: str, method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes) -> _Response:
-    """Send a request of a test. In the response, ``origin`` replaces the app's own URL, as the test expects."""
+def _relay(
+    origin: str, method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes, host: str = ""
+) -> _Response:
+    """Send a request of a test, with the host of ``origin`` unless ``host`` names another.
+
+    In the response, ``origin`` replaces the app's own URL, as the test expects.
+    """
     _relayed.append(method)
-    status, received, content = _send(method, target, headers, body)
-    content = content.replace(_WEB.encode(), origin.encode())
-    kept = [(name, value.replace(_WEB, origin)) for name, value in received if name.lower() not in _NOT_RELAYED]
+    host = host or urlsplit(origin).netloc
+    status, received, content = _send(method, target, headers, body, host)
+    own_url = re.compile(rf"{re.escape(_WEB)}|http://{re.escape(host)}(?![\w.:-])")
+    content = own_url.sub(lambda _: origin, content.decode("latin-1")).encode("latin-1")
+    kept = [
+        (name, own_url.sub(lambda _: origin, value)) for name, value in received if name.lower() not in _NOT_RELAYED
+    ]
     return _Response(status, [*kept, ("Content-Length", str(len(content)))], content)
 
 
@@ -138,8 +153,9 @@ def django_middleware(_: Any) -> Any:
             headers["Cookie"] = "; ".join(filter(None, cookies))
         csrf_header = settings.CSRF_HEADER_NAME.partition("_")[2].replace("_", "-").title()
         headers.setdefault(csrf_header, request.COOKIES.get(settings.CSRF_COOKIE_NAME, _CSRF_TOKEN))
-        origin = f"{request.scheme}://{headers.get('Host', 'testserver')}"
-        relayed = _relay(origin, request.method, request.get_full_path(), headers.items(), request.read())
+        host = headers.get("Host") or request.META["SERVER_NAME"]
+        origin, target = f"{request.scheme}://{host}", request.get_full_path()
+        relayed = _relay(origin, request.method, target, headers.items(), request.read(), _allowed(host))
         response = HttpResponse(relayed.body, status=relayed.status)
         for name, value in relayed.headers:
             if name.lower() == "set-cookie":
@@ -152,6 +168,17 @@ def django_middleware(_: Any) -> Any:
         return response
 
     return respond
+
+
+def _allowed(host: str) -> str:
+    """Return a test's host if the app accepts it, or else one that it accepts. Only tests know ``testserver``."""
+    from django.http.request import split_domain_port, validate_host
+
+    own = urlsplit(_WEB).netloc
+    for candidate in (host, own, *(pattern.lstrip(".") for pattern in _allowed_hosts)):
+        if validate_host(split_domain_port(candidate)[0], _allowed_hosts):
+            return candidate
+    return own
 
 
 class _DjangoFixtures:
@@ -177,6 +204,7 @@ def _relay_django(config: pytest.Config) -> None:
 
     if not settings.configured:
         return
+    _allowed_hosts.extend(settings.ALLOWED_HOSTS or [".localhost", "127.0.0.1"])  # The latter apply with DEBUG.
     # A real flush would also delete the rows of migrations, and the app may have cached their ids.
     flush.Command.handle = _restore
     settings.MIDDLEWARE = [f"{__name__}.django_middleware", *(settings.MIDDLEWARE or ())]
