@@ -9,7 +9,7 @@ from tests.explore.support import programs
 from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Code, Program, Simulation
 
-from quorate.explore.explain.findings import Result
+from quorate.explore.explain.findings import ExperimentOutcome, Result, Verdict
 
 ORDERS = Program({"order": programs.enqueue})
 
@@ -33,8 +33,14 @@ def search(
     return Simulation({"web": ORDERS, "worker": worker}, f"later = false\nignore = ['{ignore}']").search(folder)
 
 
+def in_jobs(result: Result) -> list[ExperimentOutcome]:
+    """Return the outcomes without the failed heartbeats that have passed. A job's step would also get kills."""
+    failures = [outcome for outcome in result.having(Verdict.PASSED) if outcome.fault in ("lost response", "refusal")]
+    return [outcome for outcome in result.outcomes if not (outcome in failures and "alive" in outcome.point)]
+
+
 def verdicts(result: Result) -> dict[str, str]:
-    return {str(outcome): outcome.verdict.value for outcome in result.outcomes}
+    return {str(outcome): outcome.verdict.value for outcome in in_jobs(result)}
 
 
 async def beat(process: Process) -> None:
@@ -71,7 +77,7 @@ def test_a_write_after_a_sleep_in_a_job_stays_a_part_of_that_job(tmp_path: Path)
             await process.sleep(3)
             await process.set(parcel="shipped")
 
-    points = {outcome.point for outcome in search(tmp_path, ship_slowly, beat, 8).outcomes}
+    points = {outcome.point for outcome in in_jobs(search(tmp_path, ship_slowly, beat, 8))}
     assert points == {"web: redis SET job", "worker: redis GETDEL job", "worker: redis SET parcel"}
 
 
@@ -80,3 +86,37 @@ def test_an_entry_that_a_rare_heartbeat_adds_is_not_compared(tmp_path: Path) -> 
     assert verdicts(beating) == verdicts(search(tmp_path, programs.take_then_ship))
     assert not any("alive" in finding.outcome.symptom for finding in beating.findings)
     assert any("alive" in line for line in beating.not_compared)
+
+
+def test_the_renewals_of_a_paused_job_do_not_prevent_silence(tmp_path: Path) -> None:
+    async def renew(process: Process) -> None:
+        while True:
+            await process.sleep(0.4)
+            with suppress(ConnectionError):
+                await process.set(alive=process.time())
+
+    async def ship_under_watchdog(process: Process) -> None:
+        if await process.take("job"):
+            watchdog = process.spawn(renew)
+            try:
+                await programs.read_then_write("parcels")(process)
+            finally:
+                watchdog.cancel()
+
+    races = [outcome for outcome in search(tmp_path, ship_under_watchdog).outcomes if outcome.race]
+    assert any(outcome.point == "worker: redis SET parcels" for outcome in races)
+    assert Verdict.UNDECIDED not in {outcome.verdict for outcome in races}
+
+
+@pytest.mark.parametrize("real_restarts", [False, True])
+def test_a_web_app_with_a_slow_heartbeat_can_be_searched(real_restarts: bool, tmp_path: Path) -> None:
+    async def check_in(process: Process) -> None:
+        while True:
+            await beat(process)
+            await process.sleep(7.5)
+
+    web = Program({"like": programs.read_then_write("likes")}, check_in, start_time=3)
+    result = Simulation({"web": web}, "later = false").search(tmp_path, real_restarts=real_restarts)
+    assert [found.outcome.symptom for found in result.findings] == ["changed likes.value"]
+    assert {outcome.point for outcome in result.outcomes} == {"web: redis SET likes"}
+    assert not result.having(Verdict.UNDECIDED)

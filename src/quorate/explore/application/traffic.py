@@ -132,6 +132,8 @@ class Trace:
     """The requests since the fault. They show whether a competitor really ran during the pause."""
     pauses: list[Callable[[], None]] = field(default_factory=list)
     """For each paused request, the function that releases it."""
+    during_pause: Counter[Signature] = field(default_factory=Counter)
+    """The requests that the paused process has sent meanwhile."""
     defers_background: bool = False
     """Whether all background work is paused, so that jobs pile up."""
     written: set[Footprint] = field(default_factory=set)
@@ -167,6 +169,8 @@ class Traffic:
         self.has_polled = False
         self.background: dict[Signature, list[float]] = {}
         """The polls and heartbeats of the idle application, with the times at which they were seen."""
+        self.heartbeats: set[Point] = set()
+        """The writes that the apps have repeated by themselves since the learning has ended."""
         self.is_learning = True
         """Whether every request is currently added to ``background``."""
         self.unprompted: set[str] = set()
@@ -311,14 +315,16 @@ class Traffic:
             self.has_polled = call.is_empty_poll = True
             if call.in_request:  # An HTTP handler may send the same read as a polling thread does.
                 run.direct.append(call.footprint)
-            return None
+            is_heartbeat = request.write and outcome.effect and bool(call.footprint) and not self.is_learning
+            return self._after_heartbeat(call) if is_heartbeat else None
         run.written.add(Footprint(writes=call.footprint.writes))
         is_effect = request.write and outcome.effect and (bool(call.footprint) or point.commits_offsets)
         is_effect |= has_written_without_commit(request, self.catalog)
         is_effect &= point not in self.ambient or run.occurrences[point] > 0
         call.operation.is_effect, call.operation.is_poll = is_effect, self._is_poll(call)
         run.silences.append(Sleep(point.app, self.clock.now - self.active_at, self._is_poll(call)))
-        self.active_at = self.clock.now
+        if not self._repeats_during_pause(call, outcome):
+            self.active_at = self.clock.now
         if is_effect:
             self._forget_reads()
         if is_effect and not point.commits_offsets:
@@ -340,6 +346,19 @@ class Traffic:
         if (request.write or call.footprint) and (call is not run.hit or outcome.error):
             run.events.append(call.event(error=outcome.error))
         return None
+
+    def _repeats_during_pause(self, call: Call, outcome: RequestOutcome) -> bool:
+        """Return whether the paused process has sent this request before, as it does to renew its job's lease."""
+        run = self.run
+        if not (run.pauses and run.hit and run.hit.tap is call.tap):
+            return False
+        run.during_pause[Signature(call.point, outcome)] += 1
+        return run.during_pause[Signature(call.point, outcome)] > 1
+
+    def _after_heartbeat(self, call: Call) -> Injection | None:
+        self.heartbeats.add(call.point)
+        is_targeted = self.run.target is not None and self.run.target.step.is_heartbeat
+        return self._injection(call, 1, at_response=True) if is_targeted else None
 
     def abandon(self, call: Call) -> None:
         """Stop waiting for the response to a request."""

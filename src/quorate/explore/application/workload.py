@@ -108,6 +108,8 @@ class Step(NamedTuple):
     """Whether the sender had a ZooKeeper or Consul session, or was a member of a Kafka group."""
     digest: int | None = None
     """For a SQL request, a checksum of its result."""
+    is_heartbeat: bool = False
+    """Whether the idle app repeats this write, so that it is no part of the task."""
 
     @property
     def reads_rows(self) -> bool:
@@ -127,6 +129,8 @@ class Workload(NamedTuple):
     """
     irregular: frozenset[Point] = frozenset()
     """The effects that occurred in only one of the two recordings. They are left out of ``steps``."""
+    heartbeats: Sequence[Step] = ()
+    """The periodic writes of apps that work for this task, which shows whether they survive the failure of one."""
 
     @property
     def is_timer(self) -> bool:

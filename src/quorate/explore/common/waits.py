@@ -33,6 +33,9 @@ START_QUIET: Final = 1.2
 TIMER_WAIT: Final = 5.5
 """The time for which the search watches for polls and for late work. It covers the 5 s after which Kafka's clients
 commit their offsets, which is also the polling interval of Chancy and Procrastinate."""
+HEARTBEAT_MAX: Final = 16.0
+"""The longest interval of a heartbeat for which the search watches. It covers the 7.5 s of Quartz and the 15 s of
+JobRunr."""
 RESPONSE_WAIT: Final = 10.0
 """The time after which a pending request counts as a long poll, such as a standby's wait for a lock. It is well above
 PostgreSQL's deadlock_timeout of 1 s, and the 3 s for which Kafka delays a group's first rebalance."""
@@ -57,6 +60,11 @@ LEASE: Final = 5 * 3600
 
 The longest default lease that we know is that of graphile-worker, which lasts four hours. Even if the clocks advance
 twice, less time passes than the 24 hours for which idempotency keys are usually kept.
+"""
+RETRY_DELAYS: Final = (90, LEASE)
+"""The seconds after which a caller retries again, if its immediate retries were refused.
+
+The first outlasts the usual claims on an idempotency key, of 30 or 60 s, but not a login.
 """
 EXPIRY_MIN: Final = 600
 """The seconds by which a stored time must be ahead to count as an expiry, and not as the time of the write."""

@@ -13,11 +13,11 @@ from quorate.faults import kinds
 
 
 class FailedRequest(ExperimentKind):
-    """Makes one effect fail, and waits for the application's retries."""
+    """Makes one effect or one heartbeat fail, and waits for the application's retries."""
 
     @classmethod
     def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
-        for step in workload.effects:
+        for step in (*workload.effects, *workload.heartbeats):
             yield Experiment(workload.schedule, LOST_RESPONSE, step)
             if not step.is_poll:
                 yield Experiment(workload.schedule, REFUSAL, step)

@@ -187,6 +187,10 @@ ADVICE: Final = {
         "idempotent. If it was skipped because of a lock, repeat that lock's release until it succeeds.",
         "a-lost-job",
     ),
+    Anomaly.STALL: Advice(
+        "Catch errors inside the worker's loop, and connect again. Or end the whole process when one of its threads "
+        "fails, so that its supervisor restarts it."
+    ),
     Anomaly.PARTIAL_WRITE: Advice(
         "If callers repeat this action until it succeeds, set `retry` in the scenario. Otherwise, put its writes into "
         "one transaction.",

@@ -33,6 +33,7 @@ class Anomaly(Enum):
     IGNORED_ERROR = "ignored error: a write fails, but its request reports success"
     EMPTY_SUCCESS = "ignored error: a write fails, but its request gets an empty response that means success"
     LOST_WORK = "lost work: accepted work is not done"
+    STALL = "stalled app: after one error, a process lives on, but does no further work"
     PARTIAL_WRITE = "partial write: a failed action is left half done"
     WRONG_RECOVERY = "wrong recovery: the handling of a failure leaves wrong data"
     FAILED_CHECK = "a check fails"

@@ -57,8 +57,9 @@ async def record(runner: Runner, attempt: Attempt, *, waits_long: bool) -> Alone
         # Check that the action works on the second copy. If it did nothing there, for example because its login is
         # rejected, every race would pass.
         (other,) = await runner.record((action,), first_entrance=1, silence=silence)
-        if other.failure or oracle.case.effects(action).keys() - effects_of(other.workload.steps).keys():
-            problem = other.failure or f"{action} does not cause the same writes there"
+        missing = oracle.case.effects(action).keys() - effects_of(other.workload.steps).keys()
+        if other.failure or missing:
+            problem = other.failure or f"{action} does not cause this write there ({min(missing)})"
             raise SecondCopyError(runner.standing_copies[0], f"does not work like the first: {problem}")
         oracle.add(runner, other)
     reads_cache = await caches.learn(runner, oracle, second)

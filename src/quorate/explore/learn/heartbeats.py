@@ -6,12 +6,14 @@ action does not expose them: a recording ends a fixed time after the latest writ
 the next heartbeat. The search therefore compares with a control run, which has the same seed but no action.
 """
 
+from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import pairwise
 
 from quorate.explore.application.traffic import Signature, Trace, Traffic
-from quorate.explore.application.workload import Point, effects_of
+from quorate.explore.application.workload import Point, Step, Workload, effects_of
 from quorate.explore.common import waits
+from quorate.explore.common.footprints import Footprint
 from quorate.explore.run.runner import Runner
 
 
@@ -35,9 +37,32 @@ async def find(runner: Runner, first: Trace, second: Trace, duration: float) -> 
     for point, interval in intervals.items():
         remaining = started_at + waits.SLEEP_MARGIN * interval - deployment.clock.now
         await deployment.wait_at_most(remaining, partial(_has_sent, control, point))
-    await deployment.wait_until_idle(waits.QUIET_MIN)  # A heartbeat may consist of several requests.
     recorded = first.signatures & second.signatures
+    # A recording may have caught one heartbeat several times, for example from both copies of an app.
+    repeated = {each: count for each, count in recorded.items() if each.point in intervals}
+    await deployment.wait_at_most(
+        started_at + duration / 2 - deployment.clock.now,
+        lambda: all(not 0 < control.signatures[each] < count for each, count in repeated.items()),
+    )
+    await deployment.wait_until_idle(waits.QUIET_MIN)  # A heartbeat may consist of several requests.
     return frozenset(signature for signature, count in recorded.items() if control.signatures[signature] >= count)
+
+
+def assign(runners: Sequence[Runner], workloads: Mapping[str, Workload]) -> dict[str, Workload]:
+    """Add each heartbeat to the first workload for which its app works in the background.
+
+    A write that is also an effect of that workload is left out, because it gets its faults there.
+    """
+    remaining = {point for runner in runners for point in runner.deployment.traffic.heartbeats}
+    assigned = {}
+    for name, workload in workloads.items():
+        workers = {step.point.app for step in workload.effects if not step.in_request}
+        own = {point for point in remaining if point.app in workers}
+        remaining -= own
+        points = sorted(own - effects_of(workload.steps).keys())
+        steps = [Step(point, 1, Footprint(), is_effect=True, in_request=False, is_heartbeat=True) for point in points]
+        assigned[name] = workload._replace(heartbeats=steps)
+    return assigned
 
 
 def _suspects(traffic: Traffic, first: Trace, second: Trace, duration: float) -> dict[Point, float]:

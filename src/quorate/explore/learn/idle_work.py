@@ -1,12 +1,23 @@
 """Starts the apps for the first time, and watches what they do while no action runs."""
 
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import nullcontext
+from typing import NamedTuple
 
 from quorate.explore.application.deployment import Deployment
+from quorate.explore.application.traffic import Signature, Traffic
+from quorate.explore.application.workload import Point
 from quorate.explore.common import waits
-from quorate.explore.common.footprints import union
+from quorate.explore.common.footprints import Footprint, union
 from quorate.explore.run.case import Profile
+
+
+class _SlowWork(NamedTuple):
+    """The requests that apps with a heartbeat send while they are idle, and the data that these touch."""
+
+    signatures: Sequence[Signature] = ()
+    footprint: Footprint = Footprint()
 
 
 async def create_schema(deployment: Deployment, reset: str, *, keeps_result: bool) -> None:
@@ -33,15 +44,18 @@ async def learn(deployment: Deployment) -> Profile:
     traffic, scenario = deployment.traffic, deployment.scenario
     active_at_startup = frozenset(traffic.unprompted)
     await deployment.wait_until_idle(max(scenario.quiet or 0.0, waits.START_QUIET))
+    slow = await _watch_for_slow_heartbeats(deployment)
     await deployment.require("setup", scenario.setup)
     if scenario.setup:
         traffic.touch()
         await deployment.wait_until_idle(scenario.quiet or waits.TIMER_WAIT)
     # Forget the requests of the startup and of ``setup``. Only those from now on are polls and heartbeats.
-    traffic.background.clear()
-    traffic.unprompted.clear()
-    traffic.learned_footprints.clear()
+    _forget_requests(traffic)
     await deployment.wait_at_most(deployment.timer_wait)
+    # Drop the timestamps of the first watch. The time between the two watches would look like a long sleep.
+    traffic.background = {signature: [] for signature in slow.signatures} | traffic.background
+    traffic.unprompted |= {signature.point.app for signature in slow.signatures}
+    traffic.learned_footprints.add(slow.footprint)
     workers = frozenset(
         name
         for name, copy in deployment.first_copies.items()
@@ -51,6 +65,39 @@ async def learn(deployment: Deployment) -> Profile:
     traffic.catalog = await deployment.servers.catalog()
     deployment.tolerates_deaths = True
     return Profile(workers, active_at_startup | workers, union(traffic.learned_footprints))
+
+
+async def _watch_for_slow_heartbeats(deployment: Deployment) -> _SlowWork:
+    """Return the idle requests of the apps that repeat a write, if the usual watch may be too short for that.
+
+    An app with a heartbeat sends the first one when it starts. The watch precedes ``setup``, whose delayed jobs would
+    look like heartbeats. It is left out if it would take real time.
+    """
+    traffic = deployment.traffic
+    if deployment.scenario.quiet or not deployment.can_skip_silence or not _writes(traffic):
+        return _SlowWork()
+    _forget_requests(traffic)
+    await deployment.wait_at_most(waits.HEARTBEAT_MAX, lambda: _writes(traffic).total() > 0)
+    if _writes(traffic):
+        await deployment.wait_at_most(waits.HEARTBEAT_MAX, lambda: max(_writes(traffic).values()) > 1)
+    apps = {point.app for point, count in _writes(traffic).items() if count > 1}
+    if not apps:
+        return _SlowWork()
+    await deployment.wait_until_idle(waits.QUIET_MIN)  # A heartbeat may consist of several requests.
+    signatures = [signature for signature in traffic.background if signature.point.app in apps]
+    return _SlowWork(signatures, union(traffic.learned_footprints))
+
+
+def _writes(traffic: Traffic) -> Counter[Point]:
+    """Count the writes to named data that the traffic has learned."""
+    writes = traffic.background.items()
+    return Counter(point for (point, outcome), times in writes for _ in times if outcome.effect and point.resources)
+
+
+def _forget_requests(traffic: Traffic) -> None:
+    traffic.background.clear()
+    traffic.unprompted.clear()
+    traffic.learned_footprints.clear()
 
 
 def merged(profiles: Sequence[Profile]) -> Profile:

@@ -12,7 +12,7 @@ from quorate.explore.application.events import ANY_APP
 from quorate.explore.application.idle import now
 from quorate.explore.application.workload import AppTraits, Later, Workload
 from quorate.explore.common.tasks import together
-from quorate.explore.learn import alone, restarts, timers
+from quorate.explore.learn import alone, heartbeats, restarts, timers
 from quorate.explore.learn.alone import Alone, Attempt
 from quorate.explore.run.case import Profile
 from quorate.explore.run.examination import RUN_ERRORS
@@ -62,6 +62,8 @@ async def survey(runners: Sequence[Runner], candidates: Candidates, deadline: fl
                 raise
             recordings.problems[name] = error
             del actions[name]
+    workloads = heartbeats.assign(runners, {name: action.workload for name, action in actions.items()})
+    actions = {name: action._replace(workload=workloads[name]) for name, action in actions.items()}
     return Survey(actions, recordings.problems, apps, profile, start)
 
 

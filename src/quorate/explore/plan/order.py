@@ -34,16 +34,16 @@ def experiments(workloads: Sequence[Workload], apps: Mapping[str, AppTraits], *,
 class Subject(NamedTuple):
     """A part of the application. Each part gets its most promising experiment before any part gets a second."""
 
-    kind: Literal["route", "jobs", "timers", "crash", "effect"]
+    kind: Literal["route", "jobs", "timers", "crash", "heartbeat", "effect"]
     name: str
-    """The route or action, the app that runs the jobs or timers, or the point of an effect."""
+    """The route or action, the app that runs the jobs or timers, or the point of a heartbeat or an effect."""
 
 
 def subjects(experiment: Experiment) -> set[Subject]:
     """Return the parts of the application for which an experiment can stand in the first round."""
     task, step = experiment.schedule[-1], experiment.step
     if experiment.kind is LOST_RESPONSE:
-        return {Subject("effect", str(step.point))}
+        return {Subject("heartbeat" if step.is_heartbeat else "effect", str(step.point))}
     if not experiment.kind.is_race:
         # A client's own thread sends an offset commit, so a finding there would have no source line.
         is_in_job = not step.in_request and not step.point.commits_offsets
@@ -62,6 +62,7 @@ def subjects_of(workload: Workload) -> set[Subject]:
         *routes(map(str, workload.schedule)),
         *(Subject("jobs", app) for app in workers),
         *(Subject("crash", app) for app in workers),
+        *(Subject("heartbeat", str(step.point)) for step in workload.heartbeats),
         *(Subject("effect", str(step.point)) for step in workload.effects),
     }
 

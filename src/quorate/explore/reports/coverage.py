@@ -132,6 +132,9 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
         yield tr("Faults at {point}, because only one of two fault-free runs has sent it.", point=point)
     for point in sorted({str(step.point) for step in steps if step.point.operation == "CALL"}):
         yield tr("Races and faults between the statements of a stored procedure, at {point}.", point=point)
+    tested = {step.point for workload in workloads for step in (*workload.steps, *workload.heartbeats)}
+    for point in sorted({str(point) for point in runner.deployment.traffic.heartbeats - tested}):
+        yield tr("A failure of the heartbeat at {point}.", point=point)
     if not scenario.races:
         yield tr("Races, because the scenario has races = false.")
 

@@ -8,6 +8,8 @@ To avoid false alarms, a difference is reported only if it remains after three c
 
 If a check ends with an error, the difference is still reported, together with that error. Most doubts are reported
 without these checks, because they accuse nothing.
+
+A run whose data is right is still wrong if the application does not work afterwards: see ``liveness``.
 """
 
 import sys
@@ -32,6 +34,7 @@ from quorate.explore.explain.known_findings import Known
 from quorate.explore.explain.ranking import severity_of
 from quorate.explore.judge.comparison import Checker
 from quorate.explore.judge.noise import stored_times
+from quorate.explore.run import liveness
 from quorate.explore.run.case import Case
 from quorate.explore.run.experiment import Experiment
 from quorate.explore.run.oracle import Oracle
@@ -103,6 +106,10 @@ class Examination:
         """The seconds for which the recovery has waited for the timers of apps whose clocks cannot be moved."""
         self._snapshots: list[_Snapshot] = []
         """The states of the run before and during recovery. The run passes if any of these states is correct."""
+        self._stall: ExperimentOutcome | None = None
+        """The outcome if the application has not worked again after the run."""
+        self._had_earlier_fault = False
+        """Whether the run's processes had been disturbed before it."""
 
     async def attempt(self) -> ExperimentOutcome:
         runner = self._runner
@@ -119,10 +126,14 @@ class Examination:
                     return replace(self._blank, verdict=Verdict.IRREGULAR)
                 runner.replace_processes()  # An earlier fault may have ended a thread, or filled a cache.
                 snapshot = await self._run()
+            if self.experiment.step.is_heartbeat and not snapshot.run.was_injected:
+                return replace(self._blank, verdict=Verdict.IRREGULAR)
+            self._snapshots, self.stopped_at_fault = [snapshot], snapshot.run.stopped_at_fault
+            if not self._is_wrong():
+                await self._look_for_stall(snapshot)
         except RUN_ERRORS as error:
             runner.replace_processes()
             return replace(self._blank, verdict=Verdict.UNDECIDED, failure=str(error))
-        self._snapshots, self.stopped_at_fault = [snapshot], snapshot.run.stopped_at_fault
         return self.verdict()
 
     async def confirm(self, is_explained: Callable[[ExperimentOutcome], object]) -> ExperimentOutcome:
@@ -130,6 +141,21 @@ class Examination:
 
         The replay is skipped if ``is_explained`` says that a confirmed finding has the same cause.
         """
+        outcome = self._stall or await self._confirm_difference(is_explained)
+        has_recovered = outcome.verdict not in (Verdict.WRONG, Verdict.UNCONFIRMED)
+        try:
+            if has_recovered and liveness.applies_to(self.experiment, self._runner):
+                await self._look_for_stall(await self._run())  # The recovery's restart may have hidden one.
+            if self._stall and self._is_wrong() and not is_explained(self._stall):
+                return await self._confirm_stall()
+        except RUN_ERRORS as error:
+            self._runner.replace_processes()
+            if self._stall is None:
+                return replace(self._blank, verdict=Verdict.UNDECIDED, failure=str(error))
+            return replace(self._stall, recovery=tr("The confirmation did not finish: {error}", error=error))
+        return self._stall or outcome
+
+    async def _confirm_difference(self, is_explained: Callable[[ExperimentOutcome], object]) -> ExperimentOutcome:
         try:
             # After a failure, a restart often completes the missing work, so recovery is tried first. It rarely helps
             # after a race.
@@ -164,6 +190,8 @@ class Examination:
 
     def verdict(self) -> ExperimentOutcome:
         """Compare the run with the oracle as it is now."""
+        if self._stall:
+            return self._stall
         outcomes = [self._compare(snapshot) for snapshot in self._snapshots]
         excused = [outcome for outcome in outcomes if outcome.verdict is not Verdict.WRONG]
         if excused:
@@ -219,11 +247,16 @@ class Examination:
 
     async def _run(self, *, is_replay: bool = False) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""
-        runner = self._runner
-        run = await runner.run(
-            self.experiment, self.oracle.checker(runner, self.experiment).has_failed, is_replay=is_replay
-        )
+        runner, checker = self._runner, self.oracle.checker(self._runner, self.experiment)
+        self._had_earlier_fault = runner.is_disturbed and not runner.deployment.needs_new_processes
+        run = await runner.run(self.experiment, checker.has_failed, is_replay=is_replay)
         snapshot = await self._snapshot(run._replace(events=list(run.events)))
+        if runner.may_retry_later(self.experiment, run, checker.has_failed):
+            # The failed request may have left a claim on its key. If it has left nothing, no claim can expire.
+            comparison = checker.compare(snapshot.observation)
+            if comparison.difference or comparison.guesses:
+                run = await runner.retry_later(run, checker.has_failed)
+                snapshot = await self._snapshot(run._replace(events=list(run.events)))
         if not runner.latest_run.is_synchronous and self._may_recover(self._compare(snapshot)):
             await runner.latest_run.linger(runner.latest_run.longest_sleep + waits.START_QUIET)
             snapshot = await self._snapshot(run._replace(events=list(run.events)))
@@ -237,7 +270,24 @@ class Examination:
             observation = observation._replace(later_reads=await runner.read_caches())
         return _Snapshot(run, observation, failed_check, recovery, runner.servers.clock_shift)
 
+    async def _look_for_stall(self, snapshot: _Snapshot) -> None:
+        """Check that the application works again after the run that has just ended."""
+        runner, self._stall = self._runner, None
+        has_same_processes = not runner.deployment.needs_new_processes
+        if snapshot.run.was_injected and has_same_processes and liveness.applies_to(self.experiment, runner):
+            stall = await liveness.find_stall(runner, self.oracle, self.experiment, self._blank)
+            self._stall = stall and self._known.judge(replace(stall, duration=now() - self._started_at))
+
     # ---- Confirming a wrong outcome
+
+    async def _confirm_stall(self) -> ExperimentOutcome:
+        """Repeat the experiment on new processes, because an earlier fault may have caused the stall."""
+        first, had_earlier_fault = self.verdict(), self._had_earlier_fault
+        await self._look_for_stall(await self._run(is_replay=True))
+        if self._stall or had_earlier_fault:
+            return self.verdict()
+        self._stall = first
+        return replace(first, verdict=Verdict.UNCONFIRMED)
 
     async def _repeat_fault_free_runs(self, is_explained: Callable[[ExperimentOutcome], object]) -> None:
         runner, oracle, experiment = self._runner, self.oracle, self.experiment
@@ -358,8 +408,8 @@ class Examination:
         return stored - self._runner.deployment.application.real_time()
 
     def _due_soon(self) -> set[float]:
-        """Return the times in the latest wrong data that are near enough to wait for."""
-        return {stored for stored in self._stored_times() if 0 < self._until(stored) <= waits.SLOW_TIMER}
+        """Return the near times in the latest wrong data. One that has just passed may be the start of a lease."""
+        return {stored for stored in self._stored_times() if abs(self._until(stored)) <= waits.SLOW_TIMER}
 
     async def _wait_for_timers(self, due: set[float]) -> None:
         """Wait in real time while the wrong data holds a time that is about to come, or that has only just passed."""

@@ -132,7 +132,10 @@ class Run:
             await self.deployment.wait_until_idle(waits.SETTLE)
             if not self._may_go_on():
                 return caller
-        await self.deployment.wait_until_idle(silence or self.settle_time)
+        if silence > self.settle_time:
+            await self.linger(silence)
+        else:
+            await self.deployment.wait_until_idle(silence or self.settle_time)
         return caller
 
     # ---- Waiting
@@ -188,14 +191,15 @@ class Run:
         await self.deployment.wait_at_most(_SILENCES_MAX * silence, lambda: self.deployment.is_idle(silence))
         await self.deployment.wait_until_idle(self.settle_time)
 
-    async def wait_for_usual_effects(self, action: str) -> None:
+    async def wait_for_usual_effects(self, action: str, seconds: float = 0.0) -> None:
         """Wait longer if an action has done less than usual, because an app may sleep longer than it did at first."""
         habit = self._case.habits.get(action)
-        if habit and not habit.is_synchronous and not self._has_had(habit.effects):
-            await self.deployment.wait_at_most(self.deployment.timer_wait, lambda: self._has_had(habit.effects))
+        if habit and not habit.is_synchronous and not self.has_had(habit.effects):
+            limit = max(seconds, self.deployment.timer_wait)
+            await self.deployment.wait_at_most(limit, lambda: self.has_had(habit.effects))
             await self.deployment.wait_until_idle(self.quiet)
 
-    def _has_had(self, effects: Counter[Point]) -> bool:
+    def has_had(self, effects: Counter[Point]) -> bool:
         return effects_of(self.trace.steps) >= effects
 
     async def wait_until_blocked(self, caller: Caller) -> None:
@@ -281,10 +285,22 @@ class Run:
             await self.wait_for_fast_timers()
         else:
             expected = Counter(later.until)
-            await deployment.wait_at_most(later.wait, lambda: bool(expected) and self._has_had(expected))
+            await deployment.wait_at_most(later.wait, lambda: bool(expected) and self.has_had(expected))
             await self.linger(max(self.longest_sleep, waits.START_QUIET))
         self.traffic.unprompted.clear()
         return bool(effects_of(self.trace.steps))
+
+    async def let_claims_expire(self, seconds: int) -> None:
+        """Go on to a later time in all apps, because a web app may compare a claim with its own clock."""
+        deployment, clocks = self.deployment, self.deployment.application.clocks
+        if clocks is None or deployment.has_sessions:
+            await self.pass_time(Later(seconds))
+            return
+        deployment.go_ahead()
+        deployment.needs_new_processes = True  # It is not known whether they tolerate a clock that goes back.
+        clocks.shift(deployment.first_copies, seconds)
+        await deployment.servers.pass_time(seconds)
+        self.traffic.note(tr("the apps"), tr("go on {later}", later=Later(seconds)))
 
     async def wait_for_fast_timers(self, step: float = waits.TIMER_STEP) -> None:
         """Let the timers of the next few minutes fire, and wait for their work. Live clocks move ``step`` at a time."""

@@ -172,8 +172,13 @@ class Runner:
                 return await self.begin(second_copies)
         missing = [app for app in sorted(set(second_copies)) if not deployment.second_copies[app].is_running]
         if missing:
+            writes = self._traffic.write_count
             await deployment.start_second_copies(missing)
             await deployment.wait_until_idle(waits.QUIET_MIN)
+            if self._traffic.write_count > writes:
+                # A start may create a row that the action creates otherwise, such as a lock's. That changes its steps.
+                with suppress(StoreBusyError):
+                    await self._restore(self.profile.spared_tables)
         await self.servers.forget_messages()
         self._traffic.unprompted.clear()
         self.latest_run, self._began_at = Run(deployment, self.case), self._unix_time
@@ -342,12 +347,16 @@ class Runner:
         if finds_lines:
             run.trace.locators = self.deployment.application.locators()
         results = [(await run.act(str(action))).result for action in earlier]
+        if experiment.step.is_heartbeat:
+            results.append((await run.act(str(task))).result)
         self._traffic.begin_task(experiment.target)
         run.may_imitate = may_imitate
         had_fault, self.has_had_fault = self.has_had_fault, self.has_had_fault or not experiment.kind.is_race
         with closing(run):
             if isinstance(task, Later):
                 await run.move_to(task, experiment.second_copies)
+            elif experiment.step.is_heartbeat:
+                await self.deployment.wait_at_most(waits.SLOW_TIMER, lambda: run.trace.hit is not None)
             else:
                 run.call(task)
             was_injected = await self._wait_for_injection(run, task)
@@ -385,8 +394,32 @@ class Runner:
     async def _retried(self, result: ActionResult, has_failed: Callable[[ActionResult], bool]) -> ActionResult:
         """Return the result of an action, after repeating it if the scenario says that its callers do so."""
         for _ in range(_RETRIES):
-            if self.scenario.retries(route_of(result.name)) and has_failed(result):
-                error = result.response if result.status >= 500 else result.retried_error
-                again = await self.latest_run.act(result.name)
-                result = again.result._replace(is_response_ordered=False, retried_error=error)
+            if self._is_retried(result, has_failed):
+                result = await self._retry(result)
         return result
+
+    def _is_retried(self, result: ActionResult, has_failed: Callable[[ActionResult], bool]) -> bool:
+        return self.scenario.retries(route_of(result.name)) and has_failed(result)
+
+    async def _retry(self, result: ActionResult) -> ActionResult:
+        error = result.response if result.status >= 500 else result.retried_error
+        again = await self.latest_run.act(result.name)
+        return again.result._replace(is_response_ordered=False, retried_error=error)
+
+    def may_retry_later(
+        self, experiment: Experiment, run: ExperimentRun, has_failed: Callable[[ActionResult], bool]
+    ) -> bool:
+        """Return whether a fault has left a caller whose immediate retries have all failed."""
+        has_fault = run.was_injected and not experiment.kind.is_race
+        return has_fault and self.can_pass_time and any(self._is_retried(each, has_failed) for each in run.actions)
+
+    async def retry_later(self, run: ExperimentRun, has_failed: Callable[[ActionResult], bool]) -> ExperimentRun:
+        """Continue the latest run with the retries that come after a claim on an idempotency key has expired."""
+        results = list(run.actions)
+        for delay in waits.RETRY_DELAYS:
+            failed = [index for index, result in enumerate(results) if self._is_retried(result, has_failed)]
+            if failed:
+                await self.latest_run.let_claims_expire(delay)
+            for index in failed:
+                results[index] = await self._retry(results[index])
+        return run._replace(actions=results)

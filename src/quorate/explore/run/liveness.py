@@ -1,0 +1,76 @@
+"""Checks that an application works again by itself after one of its requests has failed.
+
+An error may end a worker's thread, while its process lives on. The data of that run can still be right, or a restart
+can repair it. But in production, nothing restarts a live process, so no later job would run.
+
+The search therefore sends the action once more, to the same processes. It restores the seed first, because an
+idempotent action would otherwise do nothing.
+"""
+
+import hashlib
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from quorate.explore.application.events import Event, Role
+from quorate.explore.application.workload import Later
+from quorate.explore.common import waits
+from quorate.explore.common.language import tr
+from quorate.explore.explain.causes import Anomaly, Cause
+from quorate.explore.explain.findings import ExperimentOutcome, Verdict
+from quorate.explore.run.experiment import Experiment
+from quorate.explore.run.oracle import Oracle
+from quorate.explore.run.runner import Runner
+
+_REQUESTS_MAX: Final = 3
+"""The number of requests that may fail, because a pool may hand out the broken connection again."""
+
+
+def applies_to(experiment: Experiment, runner: Runner) -> bool:
+    """Return whether the experiment makes a request fail in an application with background work.
+
+    The other faults end with new processes, and so does the work of a timer, which needs a later clock.
+    """
+    is_timer = isinstance(experiment.schedule[-1], Later)
+    return experiment.kind.injection.failure is not None and not is_timer and not runner.case.is_synchronous
+
+
+async def find_stall(
+    runner: Runner, oracle: Oracle, experiment: Experiment, outcome: ExperimentOutcome
+) -> ExperimentOutcome | None:
+    """Repeat the action of the experiment that has just run. If its work is not done, return ``outcome`` as wrong."""
+    action, events = str(experiment.schedule[-1]), list(runner.latest_run.trace.events)
+    for _ in range(_REQUESTS_MAX):
+        run = await runner.begin()
+        caller = await run.act(action)
+        if not caller.failure:
+            await run.wait_for_usual_effects(action, waits.SLOW_TIMER)
+            break
+        await runner.deployment.wait_at_most(runner.deployment.timer_wait)
+    if run.has_had(runner.case.effects(action)):
+        return None
+    # As in a race, nothing has failed in this run, so an error response is wrong too.
+    checker = replace(oracle.checker(runner, experiment), is_race=True)
+    difference = checker.compare(await runner.observe([caller.result])).difference
+    if difference is None:
+        return None
+    runner.replace_processes()
+    repetition = Event(tr("the search"), "", tr("restores the data, and repeats the action"))
+    return replace(
+        outcome,
+        verdict=Verdict.WRONG,
+        actions=[caller.result],
+        difference=difference,
+        cause=_cause(outcome.app),
+        events=[*_with_blamed_fault(events), repetition, *run.trace.events],
+        recovery=tr("The search did not restart the apps, because nothing restarts a live process in production."),
+    )
+
+
+def _cause(app: str) -> Cause:
+    """Return one cause for all statements of an app, because the fix is one handler around its loop."""
+    return Cause(Anomaly.STALL, app, hashlib.sha256(f"stall {app}".encode()).hexdigest()[:6])
+
+
+def _with_blamed_fault(events: Sequence[Event]) -> list[Event]:
+    return [replace(event, role=Role.FAILURE, is_blamed=True) if event.fault else event for event in events]

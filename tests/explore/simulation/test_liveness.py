@@ -1,0 +1,80 @@
+"""After a failed request or heartbeat, the application must work again without a restart."""
+
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from tests.explore.support import programs
+from tests.explore.support.programs import Process
+from tests.explore.support.simulation import Code, Program, Simulation
+
+from quorate.explore.explain.causes import Anomaly
+from quorate.explore.explain.findings import Result, Verdict
+from quorate.explore.reports import text
+
+KEYS = "later = false\nraces = false\nignore = ['alive']"
+
+
+def search(folder: Path, work: Code) -> Result:
+    return Simulation({"web": Program({"order": programs.enqueue}), "worker": Program(background=work)}, KEYS).search(
+        folder
+    )
+
+
+async def ship(process: Process) -> None:
+    if await process.get("job") == "waiting":
+        await process.set(job="done", parcel="shipped")
+
+
+def test_a_thread_that_an_error_ends_is_a_finding_although_a_restart_repairs_the_data(tmp_path: Path) -> None:
+    async def work(process: Process) -> None:
+        with suppress(ConnectionError):
+            while True:
+                await ship(process)
+                await process.sleep(0.5)
+
+    (finding,) = search(tmp_path, work).findings
+    assert finding.outcome.cause.anomaly is Anomaly.STALL
+    assert {outcome.fault for outcome in finding.outcomes} == {"lost response", "refusal"}
+    assert "restores the data, and repeats the action" in text.finding(finding)
+
+
+def test_a_worker_that_backs_off_after_an_error_passes(tmp_path: Path) -> None:
+    async def work(process: Process) -> None:
+        while True:
+            try:
+                await ship(process)
+            except ConnectionError:
+                await process.sleep(30)
+            await process.sleep(0.5)
+
+    result = search(tmp_path, work)
+    assert result.is_complete
+    assert not result.findings
+
+
+@pytest.mark.parametrize("survives", [False, True])
+def test_a_heartbeat_fails_too(survives: bool, tmp_path: Path) -> None:
+    async def work(process: Process) -> None:
+        while True:
+            try:
+                await process.set(alive=process.time())
+            except ConnectionError:
+                if not survives:
+                    return
+            with suppress(ConnectionError):
+                await ship(process)
+            await process.sleep(0.5)
+
+    result = search(tmp_path, work)
+    verdicts = [outcome.verdict for outcome in result.outcomes if outcome.point == "worker: redis SET alive"]
+    assert verdicts == [Verdict.PASSED if survives else Verdict.WRONG] * 2
+    assert [found.outcome.cause.anomaly for found in result.findings] == ([] if survives else [Anomaly.STALL])
+
+
+def test_a_heartbeat_whose_app_does_no_work_is_listed_as_not_tested(tmp_path: Path) -> None:
+    async def beat(process: Process) -> None:
+        await process.set(alive=process.time())
+
+    apps = {"web": Program({"count": programs.increment}), "worker": programs.polling(beat)}
+    assert "A failure of the heartbeat at worker: redis SET alive." in Simulation(apps, KEYS).search(tmp_path).limits
