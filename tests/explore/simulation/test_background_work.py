@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from tests.explore.support import programs
 from tests.explore.support.programs import Process
-from tests.explore.support.simulation import Program, Simulation, Sql
+from tests.explore.support.simulation import Program, Simulation
 
 from quorate.explore.explain.findings import Verdict
 
@@ -170,10 +170,10 @@ def test_a_job_that_stays_in_its_queue_is_a_doubt_only_if_its_other_work_is_done
 
 def test_the_search_waits_for_a_lease_that_is_stored_as_its_start(tmp_path: Path) -> None:
     async def ship(process: Process) -> None:
-        job = await process.get("job")
-        if job == "waiting" or (job and job != "done" and process.time() - float(job) > 25):
-            await process.set(job=process.time())
-            await process.set(job="done", parcel="shipped")
+        state, _, claimed_at = (await process.get("job") or "").partition(" ")
+        if state == "waiting" or (state == "running" and process.time() - float(claimed_at) > 25):
+            await process.set(job=f"running {process.time()}")
+            await process.set(job=f"done {process.time()}", parcel="shipped")
 
     apps = {"web": Program({"order": programs.enqueue}), "worker": programs.polling(ship)._replace(follows_clock=False)}
     result = Simulation(apps, "races = false").search(tmp_path)
@@ -181,25 +181,12 @@ def test_the_search_waits_for_a_lease_that_is_stored_as_its_start(tmp_path: Path
     assert not result.findings
 
 
-def test_a_row_that_either_a_request_or_a_second_copy_creates_does_not_stop_the_search(tmp_path: Path) -> None:
-    async def lock(sql: Sql) -> None:
-        if not await sql("SELECT id FROM locks"):
-            await sql("INSERT INTO locks VALUES (1)")
+def test_the_first_refusal_in_a_worker_hits_the_work_of_its_job(tmp_path: Path) -> None:
+    async def claim_then_ship(process: Process) -> None:
+        if await process.get("job") == "waiting":
+            await process.set(job="taken")
+            await process.set(parcel="shipped")
 
-    async def order(process: Process) -> None:
-        async with process.transaction() as sql:
-            await lock(sql)
-            await sql("UPDATE stock SET sold = sold + 1")
-
-    async def join(process: Process) -> None:
-        if not process.is_first_copy:
-            async with process.transaction() as sql:
-                await lock(sql)
-
-    schema = (
-        "CREATE TABLE locks (id INTEGER PRIMARY KEY); CREATE TABLE stock (id INTEGER PRIMARY KEY, sold INTEGER);"
-        "INSERT INTO stock VALUES (1, 0)"
-    )
-    result = Simulation({"web": Program({"order": order}, join)}, "later = false", schema=schema).search(tmp_path)
-    assert result.is_complete
-    assert any(outcome.race for outcome in result.outcomes)
+    apps = {"web": Program({"order": programs.enqueue}), "worker": programs.polling(claim_then_ship)}
+    faults = [(outcome.fault, outcome.point) for outcome in Simulation(apps, "races = false").search(tmp_path).outcomes]
+    assert faults[0] == ("refusal", "worker: redis SET parcel")

@@ -15,10 +15,9 @@ from quorate.explore.reports import text
 KEYS = "later = false\nraces = false\nignore = ['alive']"
 
 
-def search(folder: Path, work: Code) -> Result:
-    return Simulation({"web": Program({"order": programs.enqueue}), "worker": Program(background=work)}, KEYS).search(
-        folder
-    )
+def search(folder: Path, work: Code, keys: str = KEYS) -> Result:
+    apps = {"web": Program({"order": programs.enqueue}), "worker": Program(background=work)}
+    return Simulation(apps, keys).search(folder)
 
 
 async def ship(process: Process) -> None:
@@ -39,7 +38,8 @@ def test_a_thread_that_an_error_ends_is_a_finding_although_a_restart_repairs_the
     assert "restores the data, and repeats the action" in text.finding(finding)
 
 
-def test_a_worker_that_backs_off_after_an_error_passes(tmp_path: Path) -> None:
+@pytest.mark.parametrize("keys", [KEYS, "races = false"], ids=["waiting", "with a fast clock"])
+def test_a_worker_that_backs_off_after_an_error_passes(keys: str, tmp_path: Path) -> None:
     async def work(process: Process) -> None:
         while True:
             try:
@@ -48,7 +48,7 @@ def test_a_worker_that_backs_off_after_an_error_passes(tmp_path: Path) -> None:
                 await process.sleep(30)
             await process.sleep(0.5)
 
-    result = search(tmp_path, work)
+    result = search(tmp_path, work, keys)
     assert result.is_complete
     assert not result.findings
 

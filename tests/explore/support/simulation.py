@@ -67,6 +67,7 @@ class Program(NamedTuple):
     background: Code | None = None
     start_time: float = 0.3
     follows_clock: bool = True
+    before_listening: Code | None = None
 
 
 class SimulatedClocks:
@@ -339,6 +340,8 @@ class SimulatedProcess:
 
     async def _main(self) -> None:
         await self.compute(self._program.start_time)
+        if self._program.before_listening:
+            await self._program.before_listening(self)
         self._is_listening = True
         if self._program.background:
             await self._program.background(self)

@@ -18,7 +18,7 @@ from quorate.explore.application.request_labels import RequestLabels
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.application.workload import OCCURRENCES, Point, Step
 from quorate.explore.common.data import ActionResult
-from quorate.explore.common.footprints import Catalog, Footprint, has_written_without_commit
+from quorate.explore.common.footprints import Catalog, Footprint, has_written_without_commit, stable_name
 from quorate.explore.common.language import tr
 from quorate.explore.services import footprint_of
 from quorate.explore.services.messages import MessageStore, publication
@@ -179,6 +179,8 @@ class Traffic:
         """The data that the apps have touched outside requests while ``is_learning`` was set."""
         self.ambient: frozenset[Point] = frozenset()
         """The statements that most requests send. Their first occurrences in a task do not count as effects."""
+        self.lock_tables: frozenset[str] = frozenset()
+        """See ``learn.lock_tables``."""
         self._reads: Counter[Signature] = Counter()
         self._idle_reads: Counter[Point] = Counter()
         self._watch: Callable[[Call], None] | None = None
@@ -429,6 +431,14 @@ class Traffic:
         self.touch()
 
 
+def _without_new_locks(point: Point, footprint: Footprint, lock_tables: frozenset[str]) -> tuple[Point, Footprint]:
+    """Describe a SQL request as if the rows of the lock tables had existed already."""
+    others = [name for name in point.resources.split(",") if stable_name(name).lower() not in lock_tables]
+    if point.operation == "COMMIT" and others:
+        return point._replace(resources=",".join(others)), footprint
+    return point, Footprint() if point.operation == "INSERT" and not others else footprint
+
+
 def _digest(request: Request) -> int | None:
     if not isinstance(request, SqlRequest):
         return None
@@ -485,6 +495,8 @@ class Tap(FaultPolicy):
     def call(self, service: str, request: Request) -> Call:
         """Describe a request that the process sends now."""
         point, footprint = Point.of(self.app, service, request), footprint_of(service, request, self.traffic.catalog)
+        if self.traffic.lock_tables and point.traits.is_sql:
+            point, footprint = _without_new_locks(point, footprint, self.traffic.lock_tables)
         in_request = self._is_web_app and self.traffic.has_open_request()
         call = Call(self, request, point, footprint, in_request)
         if not footprint.writes:

@@ -158,10 +158,18 @@ async def compete(experiment: Experiment, run: Run) -> str | None:
     try:
         await run.deployment.start_second_copies(experiment.second_copies, run.thawable(experiment.second_copies))
     except SecondCopyError as error:
+        if not experiment.competitor and _waits_for_lock(experiment, run):
+            return None
         if run.deployment.is_starting:
             await run.deployment.stop(*run.deployment.second_copies.values())
         return str(error)
     return await (_run_action if experiment.competitor else _let_workers_run)(experiment, run)
+
+
+def _waits_for_lock(experiment: Experiment, run: Run) -> bool:
+    """Return whether a second worker cannot finish its start, because the paused job holds a lock that it needs."""
+    taps = [run.deployment.second_copies[app].tap for app in experiment.second_copies]
+    return any(call.tap in taps and call.footprint and call is not run.trace.hit for call in run.traffic.pending)
 
 
 async def _run_action(experiment: Experiment, run: Run) -> str | None:

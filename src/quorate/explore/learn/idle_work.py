@@ -1,15 +1,14 @@
 """Starts the apps for the first time, and watches what they do while no action runs."""
 
-from collections import Counter
 from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import NamedTuple
 
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.application.traffic import Signature, Traffic
-from quorate.explore.application.workload import Point
 from quorate.explore.common import waits
 from quorate.explore.common.footprints import Footprint, union
+from quorate.explore.learn import lock_tables
 from quorate.explore.run.case import Profile
 
 
@@ -44,6 +43,7 @@ async def learn(deployment: Deployment) -> Profile:
     traffic, scenario = deployment.traffic, deployment.scenario
     active_at_startup = frozenset(traffic.unprompted)
     await deployment.wait_until_idle(max(scenario.quiet or 0.0, waits.START_QUIET))
+    traffic.lock_tables = await lock_tables.find(deployment)
     slow = await _watch_for_slow_heartbeats(deployment)
     await deployment.require("setup", scenario.setup)
     if scenario.setup:
@@ -74,24 +74,27 @@ async def _watch_for_slow_heartbeats(deployment: Deployment) -> _SlowWork:
     look like heartbeats. It is left out if it would take real time.
     """
     traffic = deployment.traffic
-    if deployment.scenario.quiet or not deployment.can_skip_silence or not _writes(traffic):
+    writers = _senders(traffic, 1, only_writes=True)
+    if deployment.scenario.quiet or not deployment.can_skip_silence or not writers:
         return _SlowWork()
     _forget_requests(traffic)
-    await deployment.wait_at_most(waits.HEARTBEAT_MAX, lambda: _writes(traffic).total() > 0)
-    if _writes(traffic):
-        await deployment.wait_at_most(waits.HEARTBEAT_MAX, lambda: max(_writes(traffic).values()) > 1)
-    apps = {point.app for point, count in _writes(traffic).items() if count > 1}
-    if not apps:
-        return _SlowWork()
-    await deployment.wait_until_idle(waits.QUIET_MIN)  # A heartbeat may consist of several requests.
+    # An app that polls ends the watch early, because it is known to be a worker in any case.
+    await deployment.wait_at_most(waits.HEARTBEAT_MAX, lambda: writers <= _senders(traffic, 1))
+    active = writers & _senders(traffic, 1)
+    await deployment.wait_at_most(waits.HEARTBEAT_MAX, lambda: active <= _senders(traffic, 2))
+    await deployment.wait_at_most(waits.QUIET_MIN)  # A heartbeat may consist of several requests.
+    apps = _senders(traffic, 2, only_writes=True)
     signatures = [signature for signature in traffic.background if signature.point.app in apps]
-    return _SlowWork(signatures, union(traffic.learned_footprints))
+    return _SlowWork(signatures, union(traffic.learned_footprints if apps else ()))
 
 
-def _writes(traffic: Traffic) -> Counter[Point]:
-    """Count the writes to named data that the traffic has learned."""
-    writes = traffic.background.items()
-    return Counter(point for (point, outcome), times in writes for _ in times if outcome.effect and point.resources)
+def _senders(traffic: Traffic, count: int, *, only_writes: bool = False) -> set[str]:
+    """Return the apps that have sent one request for data at least ``count`` times while the traffic was learning."""
+    return {
+        point.app
+        for (point, outcome), times in traffic.background.items()
+        if len(times) >= count and point.resources and (outcome.effect or not only_writes)
+    }
 
 
 def _forget_requests(traffic: Traffic) -> None:

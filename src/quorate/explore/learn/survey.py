@@ -12,6 +12,7 @@ from quorate.explore.application.events import ANY_APP
 from quorate.explore.application.idle import now
 from quorate.explore.application.workload import AppTraits, Later, Workload
 from quorate.explore.common.tasks import together
+from quorate.explore.judge.noise import is_named
 from quorate.explore.learn import alone, heartbeats, restarts, timers
 from quorate.explore.learn.alone import Alone, Attempt
 from quorate.explore.run.case import Profile
@@ -119,6 +120,8 @@ async def _learn_idle_apps(runners: Sequence[Runner], actions: Sequence[Alone]) 
     # Whatever a restart of the idle apps changes is not the damage of a fault.
     (killed,) = await runner.record((Later(),))
     terminated = await runner.record_graceful_restart()
+    lock_tables = runner.deployment.traffic.lock_tables
+    noise.process_resources |= {entry.resource for entry in runner.seed if is_named(entry.resource, lock_tables)}
     noise.learn_restart(runner.seed, killed.observation.data, writes)
     noise.learn_restart(killed.observation.data, terminated.data, writes)
     lead.case.profile = lead.case.profile._replace(spared_tables=frozenset(noise.process_resources))

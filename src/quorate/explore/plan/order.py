@@ -6,9 +6,9 @@ from importlib import import_module
 from typing import Literal, NamedTuple
 
 from quorate.explore import experiments as kinds
-from quorate.explore.application.workload import OCCURRENCES, AppTraits, Later, Workload
+from quorate.explore.application.workload import OCCURRENCES, AppTraits, Later, Step, Workload
 from quorate.explore.common.footprints import Footprint
-from quorate.explore.experiments.failed_request import LOST_RESPONSE
+from quorate.explore.experiments.failed_request import LOST_RESPONSE, REFUSAL
 from quorate.explore.experiments.kill import KILL_AFTER
 from quorate.explore.explain.findings import route_of
 from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
@@ -34,19 +34,22 @@ def experiments(workloads: Sequence[Workload], apps: Mapping[str, AppTraits], *,
 class Subject(NamedTuple):
     """A part of the application. Each part gets its most promising experiment before any part gets a second."""
 
-    kind: Literal["route", "jobs", "timers", "crash", "heartbeat", "effect"]
+    kind: Literal["route", "jobs", "timers", "crash", "error", "loop", "effect"]
     name: str
-    """The route or action, the app that runs the jobs or timers, or the point of a heartbeat or an effect."""
+    """The route or action, the app that runs the jobs or timers, or the point of a write in a worker's loop or of any
+    other effect."""
 
 
 def subjects(experiment: Experiment) -> set[Subject]:
     """Return the parts of the application for which an experiment can stand in the first round."""
     task, step = experiment.schedule[-1], experiment.step
     if experiment.kind is LOST_RESPONSE:
-        return {Subject("heartbeat" if step.is_heartbeat else "effect", str(step.point))}
+        return {_subject_of(step)}
     if not experiment.kind.is_race:
         # A client's own thread sends an offset commit, so a finding there would have no source line.
         is_in_job = not step.in_request and not step.point.commits_offsets
+        if experiment.kind is REFUSAL and is_in_job and not step.is_heartbeat:
+            return {Subject("error", step.point.app)}
         return {Subject("crash", step.point.app)} if experiment.kind is KILL_AFTER and is_in_job else set()
     if isinstance(task, Later):
         return {Subject("timers", step.point.app)}
@@ -62,9 +65,14 @@ def subjects_of(workload: Workload) -> set[Subject]:
         *routes(map(str, workload.schedule)),
         *(Subject("jobs", app) for app in workers),
         *(Subject("crash", app) for app in workers),
-        *(Subject("heartbeat", str(step.point)) for step in workload.heartbeats),
-        *(Subject("effect", str(step.point)) for step in workload.effects),
+        *(Subject("error", app) for app in workers),
+        *map(_subject_of, [*workload.effects, *workload.heartbeats]),
     }
+
+
+def _subject_of(effect: Step) -> Subject:
+    """Tell a heartbeat and the claim of a job from the other effects, of which there may be hundreds."""
+    return Subject("loop" if effect.is_heartbeat or effect.is_poll else "effect", str(effect.point))
 
 
 def routes(actions: Iterable[str]) -> set[Subject]:
@@ -77,8 +85,9 @@ def priority(experiment: Experiment, polled: Footprint) -> tuple[int, bool, bool
     needs_restarts = isinstance(experiment.schedule[-1], Later)
     # A worker's requests to the data that it polls usually come from its queue library, which is better tested than the
     # application's own code.
-    pauses_queue = experiment.kind.is_race and not step.in_request and step.footprint.shares_data_with(polled)
+    is_in_queue = not step.in_request and step.footprint.shares_data_with(polled)
+    disturbs_queue = is_in_queue and (experiment.kind.is_race or experiment.kind is REFUSAL)
     # A race between two different actions is easier to understand than a race of an action with itself. It runs first,
     # so that the report shows it.
     is_with_itself = experiment.competitor in experiment.schedule
-    return experiment.kind.rank, needs_restarts, pauses_queue, step.occurrence, is_with_itself
+    return experiment.kind.rank, needs_restarts, disturbs_queue, step.occurrence, is_with_itself

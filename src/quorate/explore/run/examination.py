@@ -401,8 +401,10 @@ class Examination:
         """Return the times in the entries that the run has wrongly left, such as a retry's or the end of a lease."""
         difference = self._compare(self._snapshots[-1]).difference
         changes = difference.changes if difference else ()
-        left = [change.entry for change in changes if change.kind is not ChangeKind.MISSING]
-        return stored_times(entry for entry in left if not entry.kind.is_message)
+        left = {change.entry for change in changes if change.kind is not ChangeKind.MISSING}
+        # The changes hide the times that fault-free runs store too, such as that of a job's claim.
+        data = [entry for entry in self._snapshots[-1].observation.data if not entry.kind.is_message]
+        return stored_times(entry for entry in data if self.oracle.noise.mask(entry) in left)
 
     def _until(self, stored: float) -> float:
         return stored - self._runner.deployment.application.real_time()

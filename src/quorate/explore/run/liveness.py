@@ -10,6 +10,7 @@ idempotent action would otherwise do nothing.
 import hashlib
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from quorate.explore.application.events import Event, Role
@@ -44,7 +45,7 @@ async def find_stall(
         run = await runner.begin()
         caller = await run.act(action)
         if not caller.failure:
-            await run.wait_for_usual_effects(action, waits.SLOW_TIMER)
+            await _wait_for_work(runner, action)
             break
         await runner.deployment.wait_at_most(runner.deployment.timer_wait)
     if run.has_had(runner.case.effects(action)):
@@ -65,6 +66,25 @@ async def find_stall(
         events=[*_with_blamed_fault(events), repetition, *run.trace.events],
         recovery=tr("The search did not restart the apps, because nothing restarts a live process in production."),
     )
+
+
+async def _wait_for_work(runner: Runner, action: str) -> None:
+    """Wait for the usual work of an action, also if the worker first backs off for a minute."""
+    run, deployment, apps = runner.latest_run, runner.deployment, runner.profile.recovering_apps
+    is_done = partial(run.has_had, runner.case.effects(action))
+    await run.wait_for_usual_effects(action)
+    if is_done():
+        return
+    if runner.uses_fast_clock and deployment.moves_running_clocks:
+        deployment.go_ahead()
+        runner.replace_processes()
+        for _ in range(round(waits.SLOW_TIMER / waits.TIMER_STEP)):
+            if not is_done():
+                await deployment.fire_timers(apps, waits.TIMER_STEP)
+        await deployment.wait_at_most(waits.START_QUIET, is_done)
+    else:
+        await deployment.wait_at_most(waits.SLOW_TIMER, is_done)
+    await deployment.wait_until_idle(run.quiet)
 
 
 def _cause(app: str) -> Cause:

@@ -191,12 +191,11 @@ class Run:
         await self.deployment.wait_at_most(_SILENCES_MAX * silence, lambda: self.deployment.is_idle(silence))
         await self.deployment.wait_until_idle(self.settle_time)
 
-    async def wait_for_usual_effects(self, action: str, seconds: float = 0.0) -> None:
+    async def wait_for_usual_effects(self, action: str) -> None:
         """Wait longer if an action has done less than usual, because an app may sleep longer than it did at first."""
         habit = self._case.habits.get(action)
         if habit and not habit.is_synchronous and not self.has_had(habit.effects):
-            limit = max(seconds, self.deployment.timer_wait)
-            await self.deployment.wait_at_most(limit, lambda: self.has_had(habit.effects))
+            await self.deployment.wait_at_most(self.deployment.timer_wait, lambda: self.has_had(habit.effects))
             await self.deployment.wait_until_idle(self.quiet)
 
     def has_had(self, effects: Counter[Point]) -> bool:

@@ -1,0 +1,76 @@
+"""A lock's row that is created at its first use neither stops the search nor causes a finding."""
+
+from pathlib import Path
+
+from tests.explore.support import programs
+from tests.explore.support.programs import Process
+from tests.explore.support.simulation import Code, Program, Simulation, Sql
+
+from quorate.explore.explain.findings import Result, Verdict
+
+SCHEMA = """
+CREATE TABLE locks (id INTEGER PRIMARY KEY);
+CREATE TABLE stock (id INTEGER PRIMARY KEY, sold INTEGER);
+INSERT INTO stock VALUES (1, 0)
+"""
+
+
+async def lock(sql: Sql, number: int) -> bool:
+    """Take a lock. Return whether its row has existed."""
+    if await sql(f"SELECT id FROM locks WHERE id = {number} FOR UPDATE"):
+        return True
+    await sql(f"INSERT INTO locks VALUES ({number}) ON CONFLICT DO NOTHING")
+    return False
+
+
+async def order(process: Process) -> None:
+    async with process.transaction() as sql:
+        await lock(sql, 1)
+        await sql("UPDATE stock SET sold = sold + 1")
+
+
+def search(folder: Path, start: Code) -> Result:
+    return Simulation({"web": Program({"order": order}, start)}, "later = false", schema=SCHEMA).search(folder)
+
+
+def test_a_second_copy_may_create_the_row_when_it_joins(tmp_path: Path) -> None:
+    async def join(process: Process) -> None:
+        if not process.is_first_copy:
+            async with process.transaction() as sql:
+                await lock(sql, 1)
+
+    result = search(tmp_path, join)
+    assert result.is_complete
+    assert any(outcome.race for outcome in result.outcomes)
+
+
+def test_a_restart_may_create_the_row_when_it_recovers(tmp_path: Path) -> None:
+    async def recover(process: Process) -> None:
+        async with process.transaction() as sql:
+            if await lock(sql, 2):
+                await lock(sql, 1)
+
+    result = search(tmp_path, recover)
+    assert result.is_complete
+    assert (result.findings, result.doubts) == ([], [])
+    assert {outcome.point for outcome in result.outcomes if not outcome.race} == {"web: postgres COMMIT stock"}
+
+
+def test_a_second_worker_whose_start_waits_for_the_lock_of_the_paused_job_has_raced(tmp_path: Path) -> None:
+    async def join(process: Process) -> None:
+        async with process.transaction() as sql:
+            await lock(sql, 1)
+
+    async def enqueue(process: Process) -> None:
+        await process.sql("INSERT INTO stock VALUES (2, 0) ON CONFLICT DO NOTHING")
+
+    async def sell(process: Process) -> None:
+        if await process.sql("SELECT id FROM stock WHERE id = 2 AND sold = 0"):
+            async with process.transaction() as sql:
+                await lock(sql, 1)
+                await sql("UPDATE stock SET sold = 1 WHERE id = 2")
+
+    web = Program({"order": enqueue}, programs.polling(sell).background, before_listening=join)
+    result = Simulation({"web": web}, "later = false", schema=SCHEMA).search(tmp_path)
+    races = [outcome for outcome in result.outcomes if outcome.race and not outcome.has_competitor]
+    assert {outcome.verdict for outcome in races if outcome.point == "web: postgres COMMIT stock"} == {Verdict.PASSED}
