@@ -242,6 +242,12 @@ def test_a_lost_field_with_an_empty_value_is_no_later_date() -> None:
     assert signature(checker, run("block", key("blocked", ann=""))) == "changed blocked.bob"
 
 
+def test_a_date_that_was_wrong_before_the_clock_advanced_is_no_later_date() -> None:
+    wrong = run("pay", row("bills", id=1, day="01-06"))
+    checker = replace(trained([], [run("pay", row("bills", id=1, day="01-05"))]), true_dates={"01-06": "01-05"})
+    assert signature(replace(checker, before_recovery=wrong.data), wrong) == "changed bills.day"
+
+
 def test_an_excused_row_is_no_wrong_reference() -> None:
     def job(id_: str, events: int) -> Observation:
         return run("pay", row("jobs", id=id_), *[row("events", id=1, job=id_)] * events)

@@ -89,6 +89,8 @@ class Checker:
     """The seconds by which the clocks have advanced during the run."""
     true_dates: Mapping[str, str] = field(default_factory=dict)
     """Maps each date that the advanced clock may have shown to the date that the fault-free runs saw."""
+    before_recovery: Sequence[DataEntry] = ()
+    """The run's data before the clock advanced, which therefore explains none of its dates."""
     also_allowed: Sequence[Observation] = ()
     """Further correct results. They are unusual, so a wrong run is not explained by its difference from them."""
     deletions: Collection[str] = ()
@@ -561,7 +563,8 @@ class Checker:
     def _tolerance_for_field(self, change: Change, name: str, *, has_failure: bool) -> Tolerance | None:
         assert change.expected is not None
         value, expected = change.entry.fields.get(name, ""), change.expected.fields.get(name, "")
-        if value and any(value.replace(shown, true) == expected for shown, true in self.true_dates.items()):
+        is_later = any(value.replace(shown, true) == expected for shown, true in self.true_dates.items())
+        if value and is_later and change.entry not in self.noise.apply(self.before_recovery):
             return Tolerance.LATER_DATE
         if self.noise.is_bookkeeping(change.entry.resource, name):
             return Tolerance.BOOKKEEPING

@@ -207,6 +207,8 @@ class Examination:
         if not run.was_injected:
             return replace(self._blank, failure=run.untested_reason or "")
         checker = self.oracle.checker(self._runner, self.experiment, snapshot.recovery, snapshot.clock_shift)
+        if snapshot.recovery and not self._snapshots[0].recovery:
+            checker = replace(checker, before_recovery=self._snapshots[0].observation.data)
         if self._excuses_bookkeeping:
             checker = self._with_bookkeeping(checker, snapshot)
         actions, difference, excuses = checker.compare(snapshot.observation)
