@@ -79,7 +79,6 @@ nav:
           - testing/mysql.md
       - Inject faults:
           - testing/faults.md
-          - testing/lost-responses.md
   - Fix:
       - fix/choosing.md
       - testing/recipes.md
@@ -88,9 +87,8 @@ nav:
       - fix/consumer.md
       - fix/outbox-contract.md
       - fix/locks.md
-      - guides/caches-and-locks.md
       - fix/redis-writes.md
-      - guides/orms-and-queues.md
+      - fix/libraries.md
       - Two-phase commit:
           - fix/transactions.md
           - fix/transactions-frameworks.md

@@ -1,4 +1,4 @@
-"""The search finds two lost updates of docs/guides/orms-and-queues.md on MySQL, and accepts that page's fixes."""
+"""The search finds two lost updates of docs/fix/libraries.md on MySQL, and accepts that page's fixes."""
 
 from pathlib import Path
 

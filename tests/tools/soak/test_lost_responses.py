@@ -1,6 +1,7 @@
 """What real clients do when a response is lost. The programs in lost_responses/ are ordinary tests.
 
-Each row of docs/testing/lost-responses.md names one of them, and is measured again on the original server.
+Each row of docs/fix/libraries.md#clients-after-a-lost-response names one of them, and is measured again on the original
+server.
 """
 
 import os
@@ -30,9 +31,10 @@ from quorate.testing.service_set import ServiceSet
 pytestmark = pytest.mark.soak
 
 PROGRAMS = Path(__file__).with_name("lost_responses")
-PAGE = (ROOT / "docs" / "testing/lost-responses.md").read_text()
+PAGE = (ROOT / "docs" / "fix/libraries.md").read_text(encoding="utf-8")
+SECTION = PAGE.partition("\n## Clients after a lost response\n")[2].partition("\n## ")[0]
 ROWS = re.findall(
-    r"^\| .* \| `(\w+) (\w+)(?: (\w+)=(\S+))?` \| (.*) \| \[(\w+)\]\(\S+\.(\w+)\) \|$", PAGE, re.MULTILINE
+    r"^\| .* \| `(\w+) (\w+)(?: (\w+)=(\S+))?` \| (.*) \| \[(\w+)\]\(\S+\.(\w+)\) \|$", SECTION, re.MULTILINE
 )
 
 
@@ -99,7 +101,7 @@ def result(words: list[str], service_set: ServiceSet, resource: str) -> str:
 
 
 def test_each_row_of_the_page_is_measured() -> None:
-    assert len(ROWS) == len(re.findall(r"^\| (?!Client |--- )", PAGE, re.MULTILINE)) > 0
+    assert len(ROWS) == len(re.findall(r"^\| (?!Client |--- )", SECTION, re.MULTILINE)) > 0
 
 
 @pytest.mark.parametrize("row", ROWS, ids=[f"{row[-1]}-{row[-2]}-{row[1]}" for row in ROWS])

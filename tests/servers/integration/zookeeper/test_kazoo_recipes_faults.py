@@ -1,6 +1,6 @@
 """kazoo's recipes while the leader is killed or partitioned. They run concurrently on the pytest plugin's cluster.
 
-The tests allow for the guarantees that kazoo itself loses when its connection breaks (see docs/testing/python.md):
+The tests allow for the guarantees that kazoo itself loses when its connection breaks (see docs/fix/libraries.md):
 
 - ``Counter`` repeats an increment whose response was lost.
 - ``Queue.get`` loses an item if the response to its removal was lost. ``LockingQueue`` loses none.

@@ -66,9 +66,13 @@ def programs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
 
 
-@pytest.mark.parametrize("page", ["testing/run.md", "guides/orms-and-queues.md"])
-def test_the_commands_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
-    Reader(page, tmp_path).run_all()
+def test_run(tmp_path: Path) -> None:
+    Reader("testing/run.md", tmp_path).run_all()
+
+
+def test_libraries(tmp_path: Path) -> None:
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    Reader("fix/libraries.md", tmp_path).run_all()
 
 
 @pytest.mark.compat
