@@ -3,14 +3,15 @@
 The result is a copy of the SQL servers' data directories. Unlike a dump, it is complete, and needs no client program.
 """
 
+import fcntl
 import hashlib
 import os
 import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,8 +24,6 @@ from quorate.explore.services.store import Contents
 
 _AGE_MAX: Final = 3600
 """The seconds for which a result is reused. The command may have stored times, such as the end of a sale."""
-_AGE_OF_REMOVAL: Final = 24 * 3600
-"""A running search may still need an older result for a further runner."""
 _SHELL_VARIABLES: Final = ("_", "OLDPWD", "SHLVL")
 _DESCRIPTION, _MEMBERS = "result.msgpack", "members"
 
@@ -42,6 +41,8 @@ class SchemaResult(NamedTuple):
 class SchemaCache:
     """The result of one scenario's ``schema``. Close it after use.
 
+    Each result has a folder of its own, whose data never changes. A search locks the folder that it uses.
+
     Args:
         settings: Whatever decides the result, besides the environment and the files.
         files: Lists the files that the command may read.
@@ -51,21 +52,23 @@ class SchemaCache:
     def __init__(self, settings: object, files: Callable[[], Iterable[Path]], *, rebuilds: bool) -> None:
         self._settings, self._files = settings, files
         self._root = Path(cache_folder("schemas"))
-        self._folder = self._root / self._key()
-        self._is_private = False
-        self._name: Path | None = None
-        """The folder in which later searches look for a new result."""
+        self._folder, self._first_key, self._cleanup = self._root, self._key(), ExitStack()
         self.result: SchemaResult | None = None
-        for old in self._root.glob("*"):
-            with suppress(OSError):
-                if time.time() - old.stat().st_mtime > _AGE_OF_REMOVAL:
-                    shutil.rmtree(old)
-        with suppress(OSError, ValueError):
-            result = SchemaResult(
-                *msgpack.unpackb((self._folder / _DESCRIPTION).read_bytes(), unicode_errors="surrogateescape")
-            )
-            if not rebuilds and 0 <= time.time() - result.made_at <= _AGE_MAX:
-                self.result = result
+        for folder in self._root.glob("*"):
+            with suppress(OSError, ValueError):
+                if time.time() - folder.stat().st_mtime > _AGE_MAX:
+                    with _locked(folder, fcntl.LOCK_EX):
+                        shutil.rmtree(folder)
+                elif folder.name.startswith(self._first_key) and rebuilds:
+                    (folder / _DESCRIPTION).unlink()
+                elif folder.name.startswith(self._first_key):
+                    self._adopt(folder)
+
+    def _adopt(self, folder: Path) -> None:
+        self._cleanup.enter_context(_locked(folder, fcntl.LOCK_SH))
+        result = SchemaResult(*msgpack.unpackb((folder / _DESCRIPTION).read_bytes(), unicode_errors="surrogateescape"))
+        if 0 <= time.time() - result.made_at <= _AGE_MAX:
+            self._folder, self.result = folder, result
 
     def _key(self) -> str:
         variables = sorted(item for item in os.environ.items() if item[0] not in _SHELL_VARIABLES)
@@ -90,21 +93,32 @@ class SchemaCache:
         if is_in_data or any(pattern in description for pattern in patterns.split(b"\n")):
             return
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
-        named, self._folder, self._is_private = self._folder, Path(tempfile.mkdtemp(dir=self._root)), True
-        for member in members:
-            (target := self._folder / _MEMBERS / member.relative_to(os.path.realpath(data_dir))).mkdir(parents=True)
-            copy_with_owners(map(str, [member / DATA, *member.glob(PASSWORD)]), str(target))
-        (self._folder / _MEMBERS).chmod(os.stat(data_dir).st_mode)
-        (self._folder / _DESCRIPTION).write_bytes(description)
+        self._folder = Path(tempfile.mkdtemp(prefix=f"{self._first_key}.", dir=self._root))
+        self._cleanup.enter_context(_locked(self._folder, fcntl.LOCK_SH))
+        with ExitStack() as removal:
+            removal.callback(shutil.rmtree, self._folder, ignore_errors=True)
+            for member in members:
+                target = self._folder / _MEMBERS / member.relative_to(os.path.realpath(data_dir))
+                target.mkdir(parents=True)
+                copy_with_owners(map(str, [member / DATA, *member.glob(PASSWORD)]), str(target))
+            (self._folder / _MEMBERS).chmod(os.stat(data_dir).st_mode)
+            if self._key() == self._first_key:
+                (self._folder / _DESCRIPTION).write_bytes(description)
+                removal.pop_all()
+            else:  # A file has changed while the command ran, so the result is only for this search.
+                self._cleanup.push(removal.pop_all())
         self.result = result
-        self._name = named if named.name == self._key() else None
 
     def close(self) -> None:
-        """Leave a new result to later searches, unless a file has changed while the command ran."""
-        if not self._is_private:
-            return
-        if self.result and self._name:
-            shutil.rmtree(self._name, ignore_errors=True)
-            with suppress(OSError):  # Another search has been faster.
-                self._folder.rename(self._name)
-        shutil.rmtree(self._folder, ignore_errors=True)
+        self._cleanup.close()
+
+
+@contextmanager
+def _locked(folder: Path, mode: int) -> Iterator[None]:
+    """Lock a folder, or raise OSError at once."""
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
+        yield
+    finally:
+        os.close(descriptor)
