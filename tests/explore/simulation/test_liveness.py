@@ -38,19 +38,35 @@ def test_a_thread_that_an_error_ends_is_a_finding_although_a_restart_repairs_the
     assert "restores the data, and repeats the action" in text.finding(finding)
 
 
-@pytest.mark.parametrize("keys", [KEYS, "races = false"], ids=["waiting", "with a fast clock"])
-def test_a_worker_that_backs_off_after_an_error_passes(keys: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("keys", "backoff"), [(KEYS, 30), ("races = false", 30), ("races = false", 300)])
+def test_a_worker_that_backs_off_after_an_error_passes(keys: str, backoff: int, tmp_path: Path) -> None:
     async def work(process: Process) -> None:
         while True:
             try:
                 await ship(process)
             except ConnectionError:
-                await process.sleep(30)
+                await process.sleep(backoff)
             await process.sleep(0.5)
 
     result = search(tmp_path, work, keys)
     assert result.is_complete
     assert not result.findings
+
+
+def test_a_web_app_whose_circuit_breaker_opens_for_a_minute_passes(tmp_path: Path) -> None:
+    closed_at: dict[object, float] = {}  # A restart replaces the key.
+
+    async def order(process: Process) -> None:
+        if process.time() < closed_at.get(process.wake, 0):
+            raise ConnectionError
+        try:
+            await programs.enqueue(process)
+        except ConnectionError:
+            closed_at[process.wake] = process.time() + 60
+            raise
+
+    apps = {"web": Program({"order": order}), "worker": programs.polling(ship)}
+    assert not Simulation(apps, KEYS).search(tmp_path).findings
 
 
 @pytest.mark.parametrize("survives", [False, True])

@@ -23,8 +23,8 @@ from quorate.explore.run.experiment import Experiment
 from quorate.explore.run.oracle import Oracle
 from quorate.explore.run.runner import Runner
 
-_REQUESTS_MAX: Final = 3
-"""The number of requests that may fail, because a pool may hand out the broken connection again."""
+_BACKOFF_STEPS: Final = (waits.TIMER_STEP,) * round(waits.SLOW_TIMER / waits.TIMER_STEP) + (60.0,) * 14
+"""The steps by which the clocks advance while a worker may be backing off. They add up to 15 minutes."""
 
 
 def applies_to(experiment: Experiment, runner: Runner) -> bool:
@@ -41,13 +41,14 @@ async def find_stall(
 ) -> ExperimentOutcome | None:
     """Repeat the action of the experiment that has just run. If its work is not done, return ``outcome`` as wrong."""
     action, events = str(experiment.schedule[-1]), list(runner.latest_run.trace.events)
-    for _ in range(_REQUESTS_MAX):
+    # A pool may hand out the broken connection again, and a circuit breaker may stay open for a minute.
+    for delay in 0.0, runner.deployment.timer_wait, waits.SLOW_TIMER:
+        await runner.deployment.wait_at_most(delay)
         run = await runner.begin()
         caller = await run.act(action)
         if not caller.failure:
             await _wait_for_work(runner, action)
             break
-        await runner.deployment.wait_at_most(runner.deployment.timer_wait)
     if run.has_had(runner.case.effects(action)):
         return None
     # As in a race, nothing has failed in this run, so an error response is wrong too.
@@ -69,7 +70,7 @@ async def find_stall(
 
 
 async def _wait_for_work(runner: Runner, action: str) -> None:
-    """Wait for the usual work of an action, also if the worker first backs off for a minute."""
+    """Wait for the usual work of an action, also if the worker first backs off."""
     run, deployment, apps = runner.latest_run, runner.deployment, runner.profile.recovering_apps
     is_done = partial(run.has_had, runner.case.effects(action))
     await run.wait_for_usual_effects(action)
@@ -78,10 +79,10 @@ async def _wait_for_work(runner: Runner, action: str) -> None:
     if runner.uses_fast_clock and deployment.moves_running_clocks:
         deployment.go_ahead()
         runner.replace_processes()
-        for _ in range(round(waits.SLOW_TIMER / waits.TIMER_STEP)):
+        for step in _BACKOFF_STEPS:
             if not is_done():
-                await deployment.fire_timers(apps, waits.TIMER_STEP)
-        await deployment.wait_at_most(waits.START_QUIET, is_done)
+                await deployment.fire_timers(apps, step)
+        await deployment.wait_at_most(deployment.timer_wait, is_done)  # A consumer may have to join its group again.
     else:
         await deployment.wait_at_most(waits.SLOW_TIMER, is_done)
     await deployment.wait_until_idle(run.quiet)
