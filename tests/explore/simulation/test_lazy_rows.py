@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from tests.explore.support import programs
 from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Code, Program, Simulation, Sql
@@ -29,8 +30,8 @@ async def order(process: Process) -> None:
         await sql("UPDATE stock SET sold = sold + 1")
 
 
-def search(folder: Path, start: Code) -> Result:
-    return Simulation({"web": Program({"order": order}, start)}, "later = false", schema=SCHEMA).search(folder)
+def search(folder: Path, start: Code, keys: str = "") -> Result:
+    return Simulation({"web": Program({"order": order}, start)}, f"later = false\n{keys}", schema=SCHEMA).search(folder)
 
 
 def test_a_second_copy_may_create_the_row_when_it_joins(tmp_path: Path) -> None:
@@ -50,16 +51,17 @@ def test_a_restart_may_create_the_row_when_it_recovers(tmp_path: Path) -> None:
             if await lock(sql, 2):
                 await lock(sql, 1)
 
-    result = search(tmp_path, recover)
+    result = search(tmp_path, recover, "accept = ['gap | restarted_data | locks']")
     assert result.is_complete
     assert (result.findings, result.doubts) == ([], [])
     assert {outcome.point for outcome in result.outcomes if not outcome.race} == {"web: postgres COMMIT stock"}
 
 
-def test_a_second_worker_whose_start_waits_for_the_lock_of_the_paused_job_has_raced(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_like_the_job", [True, False])
+def test_a_start_that_waits_has_raced_only_if_a_job_would_wait_there(is_like_the_job: bool, tmp_path: Path) -> None:
     async def join(process: Process) -> None:
         async with process.transaction() as sql:
-            await lock(sql, 1)
+            await (lock(sql, 1) if is_like_the_job else sql("SELECT * FROM stock FOR UPDATE"))
 
     async def enqueue(process: Process) -> None:
         await process.sql("INSERT INTO stock VALUES (2, 0) ON CONFLICT DO NOTHING")
@@ -73,4 +75,21 @@ def test_a_second_worker_whose_start_waits_for_the_lock_of_the_paused_job_has_ra
     web = Program({"order": enqueue}, programs.polling(sell).background, before_listening=join)
     result = Simulation({"web": web}, "later = false", schema=SCHEMA).search(tmp_path)
     races = [outcome for outcome in result.outcomes if outcome.race and not outcome.has_competitor]
-    assert {outcome.verdict for outcome in races if outcome.point == "web: postgres COMMIT stock"} == {Verdict.PASSED}
+    verdicts = {outcome.verdict for outcome in races if outcome.point.startswith("web: postgres COMMIT")}
+    assert verdicts == {Verdict.PASSED if is_like_the_job else Verdict.NOT_TESTED}
+
+
+def test_a_table_that_only_seems_to_hold_locks_does_not_pass_in_silence(tmp_path: Path) -> None:
+    async def seat_the_host(process: Process) -> None:
+        async with process.transaction() as sql:
+            await lock(sql, 1)
+
+    async def take_the_last_seat(process: Process) -> None:
+        if len(seats := await process.sql("SELECT id FROM locks")) < 2:
+            await process.sql(f"INSERT INTO locks VALUES ({len(seats) + (1 if process.is_first_copy else 2)})")
+        await process.sql("UPDATE stock SET sold = sold + 1")
+
+    web = Program({"order": take_the_last_seat}, seat_the_host)
+    result = Simulation({"web": web}, "later = false", schema=SCHEMA).search(tmp_path)
+    assert not result.is_complete
+    assert ["restarted_data | locks" in gap for gap in result.gaps] == [True]

@@ -6,12 +6,12 @@ something after it. A competitor that has seen one of the request's writes may r
 it then counts as conflicting with everything up to the request's last write.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from quorate.explore.application import traffic
 from quorate.explore.application.deployment import SecondCopyError
-from quorate.explore.application.workload import OCCURRENCES, AppTraits, Later, Step, Workload
+from quorate.explore.application.workload import OCCURRENCES, AppTraits, Later, Point, Step, Workload
 from quorate.explore.common.footprints import Footprint, union
 from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
 from quorate.explore.run.run import Run
@@ -155,10 +155,11 @@ async def compete(experiment: Experiment, run: Run) -> str | None:
 
     Return None if it really raced with the paused request, and otherwise the reason why it did not.
     """
+    job = {step.point for step in run.trace.steps if not step.in_request}
     try:
         await run.deployment.start_second_copies(experiment.second_copies, run.thawable(experiment.second_copies))
     except SecondCopyError as error:
-        if not experiment.competitor and _waits_for_lock(experiment, run):
+        if not experiment.competitor and _waits_like_a_worker(experiment, run, job):
             return None
         if run.deployment.is_starting:
             await run.deployment.stop(*run.deployment.second_copies.values())
@@ -166,10 +167,14 @@ async def compete(experiment: Experiment, run: Run) -> str | None:
     return await (_run_action if experiment.competitor else _let_workers_run)(experiment, run)
 
 
-def _waits_for_lock(experiment: Experiment, run: Run) -> bool:
-    """Return whether a second worker cannot finish its start, because the paused job holds a lock that it needs."""
+def _waits_like_a_worker(experiment: Experiment, run: Run, job: Collection[Point]) -> bool:
+    """Return whether the start of a second worker waits in a statement that a running worker sends too.
+
+    A start that waits elsewhere, for example in a migration, shows nothing about two running workers.
+    """
     taps = [run.deployment.second_copies[app].tap for app in experiment.second_copies]
-    return any(call.tap in taps and call.footprint and call is not run.trace.hit for call in run.traffic.pending)
+    waiting = [call for call in run.traffic.pending if call.tap in taps and call is not run.trace.hit]
+    return any(call.footprint and (call.point in job or run.traffic.is_polled(call.point)) for call in waiting)
 
 
 async def _run_action(experiment: Experiment, run: Run) -> str | None:

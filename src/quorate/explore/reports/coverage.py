@@ -96,12 +96,13 @@ def _uncompared_writes(runner: Runner, workloads: Sequence[Workload], oracles: C
     """Yield a gap for data that passes for a registry of processes, although an action or its job writes it."""
     steps = [step for workload in workloads if not workload.is_timer for step in workload.steps]
     written = {name.lower() for step in steps for _, name in step.footprint.writes}
+    written |= runner.deployment.traffic.lock_tables  # The steps do not show insertions into these.
     for resource in sorted({resource for oracle in oracles for resource in oracle.noise.process_resources}):
         line = f"gap | restarted_data | {resource}"
         if is_named(resource, written) and line not in runner.scenario.accept:
             yield tr(
                 "The writes to {resource}, which is not compared because each start of an app adds entries to it. "
-                "Add them in setup instead. If it only lists processes, set accept = {lines}.",
+                "Add them in setup instead. If it only lists processes or locks, set accept = {lines}.",
                 resource=resource,
                 lines=json.dumps([line], ensure_ascii=False),
             )
