@@ -1,4 +1,4 @@
-"""Measure whole searches of buggy applications, with the default settings of ``quorate explore``.
+"""Measure whole searches of applications, with the default settings of ``quorate explore``.
 
     python -m benchmarks.explore [NAME …] [--rounds N] [--baseline DIR | --seccomp]
 
@@ -32,7 +32,7 @@ from quorate.runtime.process import syscalls
 
 
 class Application(NamedTuple):
-    """A scenario, and for each of its bugs, the table or topic that the title of a finding must name."""
+    """A scenario, and for each of its bugs, the table or topic that a title must name. Without any, it is fixed."""
 
     scenario: str
     damaged: tuple[str, ...]
@@ -53,6 +53,7 @@ class Cost(NamedTuple):
 
 APPLICATIONS = {
     "shop": Application("examples/shop/shop.toml", ("stock", "sales")),
+    "fixed_shop": Application("examples/shop/shop.toml", ()),
     "django": Application("benchmarks/scenarios/django_store.toml", ("store_stock", "auth_user")),
     "write_skew": Application("benchmarks/scenarios/write_skew.toml", ("doctors",)),
     "miniflux": Application("benchmarks/scenarios/miniflux/explore.toml", ("(categories)", "(users)", "(feeds)")),
@@ -64,7 +65,7 @@ APPLICATIONS = {
 }
 
 
-DEFAULTS = ("shop", "django", "write_skew")
+DEFAULTS = ("shop", "fixed_shop", "django", "write_skew")
 
 
 def _cpu_seconds_of_children() -> float:
@@ -78,15 +79,16 @@ def _cpu_seconds_of_children() -> float:
 
 def _search(side: Side, application: Application) -> Cost:
     checkout, system = side
-    variables = environment(PYTHONPATH=str(checkout / "src"), QUORATE_BUILD="interpreted", FIXED="0")
+    status = int(bool(application.damaged))
+    variables = environment(PYTHONPATH=str(checkout / "src"), QUORATE_BUILD="interpreted", FIXED=str(1 - status))
     with tempfile.TemporaryDirectory() as folder:
         report = Path(folder, "result.xml")
         command = [*system, *EXPLORE, application.scenario, f"--junit-xml={report}"]
         cpu_before, started = _cpu_seconds_of_children(), time.monotonic()
         done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True)
         cost = Cost(time.monotonic() - started, _cpu_seconds_of_children() - cpu_before)
-        if done.returncode != 1 or not report.exists() or not _has_found(report, application):
-            expected = f"expected a complete search, with findings in {', '.join(application.damaged)}"
+        if done.returncode != status or not report.exists() or not _has_found(report, application):
+            expected = f"expected a complete search, with findings in {', '.join(application.damaged) or 'nothing'}"
             sys.exit(f"{checkout}: {application.scenario}: {expected}:\n{done.stderr}{done.stdout}")
     print(
         f"# {checkout}: {cost.seconds:.1f} s, {cost.cpu_seconds:.1f} CPU-s; {done.stdout.splitlines()[-1]}",
@@ -99,7 +101,7 @@ def _has_found(report: Path, application: Application) -> bool:
     tree = ElementTree.parse(report)
     titles = " ".join(failure.attrib["message"] for failure in tree.iter("failure"))
     return (
-        tree.find(".//error") is None
+        all(error.get("type") == "doubt" for error in tree.iter("error"))
         and tree.find(".//skipped") is None
         and all(name in titles for name in application.damaged)
     )
