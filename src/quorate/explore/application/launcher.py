@@ -2,14 +2,12 @@
 
 import asyncio
 import logging
-import os
 import pickle
 import tempfile
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 from quorate.cluster.data_dir import reserved_ports, unavailable_reason
 from quorate.cluster.description import ClusterDescription
@@ -28,12 +26,11 @@ from quorate.explore.network.unix_sockets import is_socket
 from quorate.explore.scenario import Scenario
 from quorate.explore.services import SERVICES
 from quorate.explore.services.schema_cache import SchemaCache
+from quorate.explore.services.schema_inputs import input_files, paths_in
 from quorate.explore.stacks.project import SourceFiles
 from quorate.runtime.process import faketime, syscalls
 
 log = logging.getLogger(__name__)
-
-_PACKAGES: Final = "lib/python*/site-packages"
 
 
 class Launcher:
@@ -86,37 +83,17 @@ class Launcher:
         clock = faketime.FakeClock(library, self._folder) if library else None
         sockets, sources = self._folder / "stacks", SourceFiles(root)
         sockets.mkdir(mode=0o700, exist_ok=True)
-        schemas = None
         # Only in a private network is it known which servers the command has changed.
-        if scenario.schema and isolation and not scenario.fake:
-            servers = pickle.dumps(cluster.producers)
-            settings = (
-                scenario.folder,
-                scenario.schema,
-                scenario.env,
-                scenario.outside,
-                scenario.outside_sockets,
-                servers,
-            )
-            files = partial(self._inputs_of_schema, scenario, folder)
-            schemas = SchemaCache(settings, files, rebuilds=self._rebuilds_schema)
-            self._cleanup.callback(schemas.close)
+        has_cache = scenario.schema and isolation and not scenario.fake
+        schemas = self._schema_cache(scenario, cluster, folder) if has_cache else None
         self._shared = SharedResources(isolation, self._ports, jars, clock, folder, sqlite, sockets, sources, schemas)
 
-    def _inputs_of_schema(self, scenario: Scenario, build_folder: Path) -> Iterator[Path]:
-        """Yield the project's files, and the folders that change when a package is installed."""
-        root, own = (
-            project_root(scenario.folder),
-            {Path(path).resolve() for path in (str(scenario.path), *self._reports)},
-        )
-        paths = (root / path for path in project_files(root, ("*.pyc", "*.quorate-recordings/*"), lambda _: True))
-        for path in paths:
-            yield from {path} - own
-            if path.name in ("package.json", "pyvenv.cfg"):
-                yield from (path.with_name("node_modules"), *path.parent.glob(_PACKAGES))
-        for folder in os.get_exec_path():
-            yield from Path(folder).parent.glob(_PACKAGES)
-        yield from build_folder.rglob("*")
+    def _schema_cache(self, scenario: Scenario, cluster: ClusterDescription, build_folder: Path) -> SchemaCache:
+        servers = pickle.dumps(cluster.producers), scenario.outside, scenario.outside_sockets
+        roots = [project_root(scenario.folder), build_folder, *paths_in(scenario.schema, scenario.folder)]
+        files = partial(input_files, roots, [scenario.path, *map(Path, self._reports)])
+        settings = scenario.folder, scenario.schema, scenario.env, servers
+        return self._cleanup.enter_context(closing(SchemaCache(settings, files, rebuilds=self._rebuilds_schema)))
 
     async def _run_build(self, scenario: Scenario, cluster: ClusterDescription, folder: Path) -> None:
         network = Network()

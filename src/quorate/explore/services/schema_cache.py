@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -24,6 +25,8 @@ from quorate.explore.services.store import Contents
 
 _AGE_MAX: Final = 3600
 """The seconds for which a result is reused. The command may have stored times, such as the end of a sale."""
+_FILES_MAX: Final = 200_000
+"""With this many files, changes are not looked for, so a result serves only its own search."""
 _SHELL_VARIABLES: Final = ("_", "OLDPWD", "SHLVL")
 _DESCRIPTION, _MEMBERS = "result.msgpack", "members"
 
@@ -72,11 +75,13 @@ class SchemaCache:
 
     def _key(self) -> str:
         variables = sorted(item for item in os.environ.items() if item[0] not in _SHELL_VARIABLES)
-        versions = []
-        for path in sorted(self._files()):
+        versions, files = [], sorted(map(str, islice(self._files(), _FILES_MAX)))
+        if len(files) == _FILES_MAX:
+            return os.urandom(32).hex()
+        for path in files:
             with suppress(OSError):
-                status = path.stat()
-                versions.append((str(path), status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+                status = os.stat(path)
+                versions.append((path, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
         return hashlib.sha256(ascii((__version__, self._settings, variables, versions)).encode()).hexdigest()
 
     @property
