@@ -9,7 +9,7 @@ from typing import Final
 _INSTALLED: Final = ("node_modules", "site-packages")
 """These folders are not searched. Their own times change when a package is installed."""
 _OF_TOOLS: Final = re.compile(r"\.git|__pycache__|\.quorate-recordings|\..*_cache")
-_OUTPUT: Final = re.compile(r">\s*\S+")
+_OUTPUT: Final = re.compile(r">+\s*\S+")
 _WORD: Final = re.compile(r"""[^\s=<|;&()'"]+""")
 
 
