@@ -210,13 +210,15 @@ class Recorder:
         if any(status in (401, 403) for status in statuses):
             remedy = "Set login to a command that logs in" if self.scenario.openapi else "Check their login"
             advice.append(f"Status 401 or 403 usually means that the requests lack a login or a right. {remedy}.")
+        variables = " or ".join(sorted({f"${SERVICES[name].variable}" for name in self.scenario.services or SERVICES}))
+        remedy = f"set the variable that selects its database under [env], or pass it {variables}."
         if not self.has_used_database and (not statuses or min(statuses) < 400):
-            variables = {f"${SERVICES[name].variable}" for name in self.scenario.services or SERVICES}
             advice.append(
                 "No app has contacted the search's database. If the application keeps its data elsewhere, such as in "
-                "a SQLite file, set the variable that selects its database under [env], or pass it "
-                f"{' or '.join(sorted(variables))}."
+                f"a SQLite file, {remedy}"
             )
+        elif statuses and max(statuses) < 400:
+            advice.append(f"If these responses mean success, the application writes elsewhere, so {remedy}")
         return " ".join(advice)
 
     @asynccontextmanager
