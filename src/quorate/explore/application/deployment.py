@@ -270,7 +270,7 @@ class Deployment:
         """Whether the latest sample found nothing that computes or waits for a server, except the paused request."""
         run = self.traffic.run
         if run.hit and run.hit.connection and run.hit.connection.is_about_to_close:
-            return False  # The app is still to learn of the fault.
+            return False  # The app has not seen the fault yet.
         return self._was_idle and all(call is run.hit and run.pauses for call in self.traffic.pending)
 
     async def fire_timers(self, apps: Collection[str], seconds: float) -> None:

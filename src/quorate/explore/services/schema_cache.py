@@ -32,7 +32,7 @@ _DESCRIPTION, _MEMBERS = "result.msgpack", "members"
 
 
 class SchemaResult(NamedTuple):
-    """What ``schema`` has left outside the data directories."""
+    """The part of a result of ``schema`` that the data directories do not hold."""
 
     made_at: float
     databases: Sequence[Sequence[str]]

@@ -75,7 +75,7 @@ class Listener:
         self._wanted: set[str] = set()
         self._listened: set[str] = set()
         self._named_by_apps: set[str] = set()
-        """The channels that a statement names, or a function that is no trigger."""
+        """The channels that are named in a statement of an app, or in a function other than a trigger."""
         self._received_by_apps: set[str] = set()
         self._computing_senders: set[str] = set()
         """The functions and statements that compute a channel's name for ``pg_notify``."""
