@@ -359,7 +359,7 @@ def _is_port(text: str) -> bool:
 
 def _accepted(top: _Table) -> Sequence[str]:
     for line in top.texts("accept"):
-        if not re.fullmatch(r"rank [1-4] .*#[0-9a-f]{6}( \| .+)?|(doubt|gap) \| \w+ \| .+", line):
+        if not re.fullmatch(r"rank [1-4] .*#[0-9a-f]{6}( \| .+)?|(doubt|gap|assume) \| \w+ \| .+", line):
             expected = 'a line that the report prints, such as "rank 2 at INSERT logs #5f0c1e | extra logs"'
             raise top.error("accept", expected, line)
     return top.texts("accept")

@@ -416,4 +416,4 @@ def _resembles(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
         # A confirmation can revise the cause. That must not carry over from a false success to an honest failure.
         return wrong.cause.id, wrong.symptom, wrong.severity, all(action.succeeded for action in wrong.actions)
 
-    return evidence(outcome) == evidence(other)
+    return evidence(outcome) == evidence(other) and outcome.assumption == other.assumption

@@ -9,8 +9,8 @@ from tests.explore.support.observations import row, trained
 from quorate.errors import UsageError
 from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind, Observation
 from quorate.explore.explain import known_findings
-from quorate.explore.explain.causes import Anomaly, Cause
-from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict
+from quorate.explore.explain.causes import Anomaly, Assumption, Cause
+from quorate.explore.explain.findings import ExperimentOutcome, Result, Severity, Verdict
 from quorate.explore.explain.known_findings import Known, accept_line, doubt_lines, lines_of
 from quorate.explore.judge.tolerances import Excuse, Tolerance
 from quorate.explore.secrets import MASK
@@ -34,6 +34,26 @@ def test_accept_covers_no_other_cause() -> None:
     line = accept_line([LOST])
     assert verdict(LOST, line) is Verdict.ACCEPTED
     assert verdict(LOST, line.replace(LOST.cause.id, "000000")) is Verdict.WRONG
+
+
+def paused(lock: str, seconds: int = 10) -> ExperimentOutcome:
+    return replace(LOST, assumption=Assumption(Anomaly.EXPIRED_LEASE, lock, seconds))
+
+
+def test_an_assumption_covers_no_other_lock_no_shorter_lease_and_no_other_experiment() -> None:
+    line = accept_line([paused("lock:a")])
+    assert line == "assume | expired_lease | lock:a | 10 s"
+    for known, covered in (Known([line]), Verdict.ACCEPTED), (Known(baseline=[line]), Verdict.KNOWN):
+        assert {known.judge(paused("lock:a", seconds)).verdict for seconds in (10, 30)} == {covered}
+        assert {known.judge(one).verdict for one in (paused("lock:b"), paused("lock:a", 9), LOST)} == {Verdict.WRONG}
+
+
+def test_each_assumption_has_one_finding_which_hides_no_other() -> None:
+    elsewhere = replace(paused("lock:a"), cause=LOST.cause._replace(id="000000"))
+    result = Result("shop")
+    for outcome in paused("lock:a"), elsewhere, paused("lock:b"), LOST:
+        result.add(outcome)
+    assert [len(found.outcomes) for found in result.findings] == [2, 1, 1]
 
 
 def test_accept_covers_no_worse_rank() -> None:

@@ -47,6 +47,7 @@ def templates() -> Iterator[str]:
     yield from (tolerance.reason for tolerance in Tolerance)
     yield from (severity.label for severity in Severity)
     yield from (text for advice in ADVICE.values() for text in (advice.general, *advice.idioms.values()) if text)
+    yield from (advice.assumption for advice in ADVICE.values() if advice.assumption)
     yield from (text for kind in kinds() for text in (kind.label, kind.injection.label))
     yield from (noun + plural for noun in ("finding", "race", "fault", "experiment", "doubt") for plural in ("", "s"))
     yield from (FIXED_CLOCK, MISSING, PAUSE.label, PAUSE_COMMIT.label, "response paused", "resumed")

@@ -16,7 +16,7 @@ from quorate.explore.application.workload import Point
 from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.common.language import LANGUAGE
 from quorate.explore.explain.advice import fix_for
-from quorate.explore.explain.causes import Anomaly, Cause
+from quorate.explore.explain.causes import Anomaly, Assumption, Cause
 from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result, Severity, Verdict
 from quorate.explore.explain.known_findings import Known, lines_of
 from quorate.explore.judge.tolerances import Excuse, Tolerance
@@ -255,6 +255,19 @@ def test_only_a_terminal_gets_colours(is_terminal: bool, no_color: str, monkeypa
     monkeypatch.setenv("TERM", "xterm")
     TerminalReport(stream, print).finish(Result("shop", findings=[Finding(1, wrong(STALE))]))
     assert ("\x1b" in stream.getvalue()) == (is_terminal and not no_color)
+
+
+@pytest.mark.parametrize(("language", "sentence"), [("en", "lock:a never pauses for 10 s"), ("zh", "从不停顿 10 秒")])
+def test_every_report_states_the_assumption_and_names_the_lesson(language: str, sentence: str) -> None:
+    broken = Assumption(Anomaly.EXPIRED_LEASE, "lock:a", 10)
+    found = Finding(1, replace(wrong(STALE), assumption=broken, cause=CAUSE._replace(anomaly=broken.anomaly)))
+    result, context = Result("shop", findings=[found]), Context()
+    context.run(LANGUAGE.set, language)
+    data = [str(json.loads(context.run(report.render, result))) for report in (json_report, sarif)]
+    for report in context.run(text.finding, found), context.run(html.render, [result]), *data:
+        assert sentence in report
+        assert "demo optimistic" in " ".join(report.split())
+    assert text.acceptance(found) == ['accept = ["assume | expired_lease | lock:a | 10 s"]']
 
 
 def test_each_field_of_the_json_is_documented() -> None:

@@ -23,6 +23,10 @@ class Advice(NamedTuple):
     """The form of the fix in some frameworks. The first one that the code uses is shown."""
     request_recipe: str = ""
     """The anchor to show instead if a request has sent one of the statements."""
+    assumption: str = ""
+    """For the anomaly of an ``Assumption``: its sentence, which may use ``{subject}`` and ``{seconds}``."""
+    lesson: str = ""
+    """The argument of ``quorate demo`` that shows the mechanism."""
 
 
 _LOCK_ROWS: Final = {
@@ -202,7 +206,20 @@ ADVICE: Final = {
         "a-commit-taken-for-a-failure",
     ),
     Anomaly.FAILED_CHECK: Advice(""),
+    Anomaly.EXPIRED_LEASE: Advice(
+        "A longer lease or a renewal does not prevent this, because a paused process renews nothing. Let the write "
+        "itself check what was read, or the lease's owner (UPDATE ... WHERE), and test how many rows it has changed.",
+        "a-lock-used-after-its-session-ended",
+        assumption="the holder of {subject} never pauses for {seconds} s",
+        lesson="optimistic",
+    ),
 }
+
+
+def assumption_of(outcome: ExperimentOutcome) -> str:
+    """Return the assumption that a wrong outcome has broken, or an empty string."""
+    broken = outcome.assumption
+    return tr(ADVICE[broken.anomaly].assumption, subject=broken.subject, seconds=broken.seconds) if broken else ""
 
 
 def fix_for(outcome: ExperimentOutcome) -> str:
@@ -216,6 +233,8 @@ def fix_for(outcome: ExperimentOutcome) -> str:
     sentences = [tr(advice.general), *idioms[:1]]
     is_in_request = any(event.request for event in marked)
     recipe = advice.request_recipe if is_in_request and advice.request_recipe else advice.recipe
+    if advice.lesson:
+        sentences.append(tr("The lesson `quorate demo {name}` shows the mechanism.", name=advice.lesson))
     if recipe:
         sentences.append(tr("See Quorate's {page}", page=f"docs/testing/recipes.md#{recipe}"))
     return " ".join(sentences)

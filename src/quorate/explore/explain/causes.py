@@ -38,6 +38,18 @@ class Anomaly(Enum):
     WRONG_RECOVERY = "wrong recovery: the handling of a failure leaves wrong data"
     FAILED_CHECK = "a check fails"
 
+    EXPIRED_LEASE = "expired lease: a process pauses, and then writes although another one has taken over"
+
+
+class Assumption(NamedTuple):
+    """What an application relies on, and an experiment breaks. ``advice`` has the sentence for each anomaly."""
+
+    anomaly: Anomaly
+    subject: str
+    """The lock, topic or replica, with a name that is the same in every search. Each gets one finding."""
+    seconds: int = 0
+    """The shortest delay that breaks the assumption, or 0 if any does."""
+
 
 class Cause(NamedTuple):
     """The explanation of a wrong outcome."""

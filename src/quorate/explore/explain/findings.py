@@ -12,7 +12,7 @@ from quorate.explore.application.workload import Point
 from quorate.explore.common.data import ActionResult, Change, DataEntry, Difference, EntryKind
 from quorate.explore.common.footprints import stable_name
 from quorate.explore.common.language import tr
-from quorate.explore.explain.causes import Anomaly, Cause
+from quorate.explore.explain.causes import Anomaly, Assumption, Cause
 from quorate.explore.judge.tolerances import Excuse, Tolerance
 from quorate.explore.stacks.frames import Frame
 
@@ -87,6 +87,8 @@ class ExperimentOutcome:
     difference: Difference | None = None
     cause: Cause = _NO_CAUSE
     """The explanation of a wrong outcome."""
+    assumption: Assumption | None = None
+    """The assumption whose failure has led to a difference."""
     failure: str = ""
     """The output of a failed ``check``, or the reason why the experiment is undecided or not tested."""
     events: Sequence[Event] = ()
@@ -184,13 +186,17 @@ class Finding:
 
     def explains(self, outcome: ExperimentOutcome) -> bool:
         """Return whether an outcome has the same cause, and is no worse."""
-        is_listed = Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity
+        if own := self.outcome.assumption:
+            return own == outcome.assumption and outcome.severity >= self.outcome.severity
+        is_listed = not outcome.assumption and Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity
         has_same_cause = any(outcome.cause.id == known.cause.id for known in self.outcomes)
         return is_listed or (has_same_cause and self._is_no_worse(outcome))
 
     def absorbs(self, outcome: ExperimentOutcome) -> bool:
         """Return whether a confirmed outcome is explained, or is no worse and comes from the same code."""
         own = self.outcome
+        if own.assumption:
+            return self.explains(outcome)
         has_same_statement = outcome.cause.statement == own.cause.statement
         is_same_code = has_same_statement and (own.fits_code_of(outcome) or outcome.fits_code_of(own))
         meets_same_deletion = own.deletion is not None and own.deletion == outcome.deletion

@@ -3,6 +3,7 @@
 Every line names the damaged tables or columns, so that it never covers other data. A baseline line also names the
 severity and the requests. It contains no values, ids or statements, so it stays valid after a new recording and after
 most code changes. An ``accept`` line names one statement instead. A doubt has the same line in both places.
+So has an assumption, whose line covers only the experiments that break it.
 """
 
 import re
@@ -15,6 +16,7 @@ from quorate import formats
 from quorate.errors import UsageError
 from quorate.explore.common.data import Change, EntryKind
 from quorate.explore.common.footprints import stable_name
+from quorate.explore.explain.causes import Assumption
 from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict, stable_resource
 from quorate.explore.judge.tolerances import Excuse
 from quorate.explore.secrets import MASK
@@ -32,16 +34,21 @@ class Known(NamedTuple):
 
     def judge(self, outcome: ExperimentOutcome) -> ExperimentOutcome:
         """Return a wrong or doubtful outcome with the verdict that these lines give it."""
+        if _assumes(self.accepted, outcome.assumption):
+            return replace(outcome, verdict=Verdict.ACCEPTED, excuses=())
         guesses = [guess for guess in outcome.guesses if not _has_all(self.accepted, doubt_lines([guess]))]
         unknown = [guess for guess in guesses if not _has_all({*self.accepted, *self.baseline}, doubt_lines([guess]))]
         proven = [excuse for excuse in outcome.excuses if excuse.tolerance.is_proven]
         outcome = replace(outcome, excuses=[*proven, *unknown])
         is_unaccepted = outcome.verdict is Verdict.WRONG and not self._accepts(outcome)
-        if is_unaccepted and not _has_all(self.baseline, lines_of(outcome)):
+        if is_unaccepted and not self._lists(outcome):
             return replace(outcome, outdated=self._outdated(outcome))
         if unknown:
             return replace(outcome, verdict=Verdict.DOUBTFUL)
         return replace(outcome, verdict=Verdict.KNOWN if is_unaccepted or guesses else Verdict.ACCEPTED)
+
+    def _lists(self, outcome: ExperimentOutcome) -> bool:
+        return _assumes(self.baseline, outcome.assumption) or _has_all(self.baseline, _damage_lines(outcome))
 
     def _lines_for_cause(self, outcome: ExperimentOutcome) -> list[re.Match[str]]:
         lines = filter(None, map(_FINDING.fullmatch, () if outcome.failure else self.accepted))
@@ -55,7 +62,7 @@ class Known(NamedTuple):
     def _outdated(self, outcome: ExperimentOutcome) -> list[tuple[str, str]]:
         """Return the ``accept`` lines that name no damage, and the baseline lines that have another rank."""
         pairs = [(line[0], accept_line([outcome])) for line in self._lines_for_cause(outcome) if not line["damage"]]
-        for new in sorted(line for line in lines_of(outcome) if not _has_all(self.baseline, [line])):
+        for new in sorted(line for line in _damage_lines(outcome) if not _has_all(self.baseline, [line])):
             unranked = [new.partition(_SEPARATOR)[2]]
             pairs += [(old, new) for old in sorted(self.baseline) if _has_all([old.partition(_SEPARATOR)[2]], unranked)]
         return pairs
@@ -63,6 +70,8 @@ class Known(NamedTuple):
 
 def accept_line(outcomes: Sequence[ExperimentOutcome]) -> str:
     """Return the item for ``accept`` that covers some wrong outcomes with one cause."""
+    if outcomes[0].assumption:
+        return _assumption_line(outcomes[0].assumption)
     cause, rank = outcomes[0].cause, min(outcome.severity for outcome in outcomes).value
     place = " ".join(cause.place.split())
     return _SEPARATOR.join([f"rank {rank} at {place} #{cause.id}", *sorted(_accepted_damage(outcomes))])
@@ -75,6 +84,24 @@ def doubt_lines(guesses: Iterable[Excuse]) -> set[str]:
 
 def lines_of(outcome: ExperimentOutcome) -> set[str]:
     """Return the lines that the baseline must contain for this wrong outcome to count as known."""
+    return {_assumption_line(outcome.assumption)} if outcome.assumption else _damage_lines(outcome)
+
+
+def _assumption_line(assumption: Assumption) -> str:
+    size = [f"{assumption.seconds} s"] if assumption.seconds else []
+    return _SEPARATOR.join(["assume", assumption.anomaly.name.lower(), " ".join(assumption.subject.split()), *size])
+
+
+def _assumes(known: Collection[str], assumption: Assumption | None) -> bool:
+    """Return whether a line states an assumption. What never takes 10 s does not take 30 s either."""
+    if assumption is None:
+        return False
+    sizes = {int(size[1]) for line in known if (size := re.search(r" \| ([1-9][0-9]{0,9}) s$", line))}
+    implying = {assumption.seconds, *(size for size in sizes if size < assumption.seconds)}
+    return any(_has_all(known, [_assumption_line(assumption._replace(seconds=size))]) for size in implying)
+
+
+def _damage_lines(outcome: ExperimentOutcome) -> set[str]:
     cause = f"{'race of' if outcome.race else 'fault in'} {' and '.join(sorted(outcome.routes)) or outcome.app}"
     return {" ".join(f"{outcome.severity.label} | {cause} | {item}".split()) for item in _damage(outcome)}
 
@@ -117,7 +144,7 @@ def read(path: Path) -> frozenset[str]:
         lines = [line.strip() for line in path.read_text(encoding="utf-8-sig", errors="replace").splitlines()]
     except OSError as error:
         raise UsageError(f"--baseline {path}: {error.strerror}; add --update-baseline to create the file") from None
-    beginnings = ("#", "doubt | ", *(f"{severity.label} | " for severity in Severity))
+    beginnings = ("#", "doubt | ", "assume | ", *(f"{severity.label} | " for severity in Severity))
     for number, line in enumerate(lines, 1):
         if line and not line.startswith(beginnings):
             raise UsageError(f"{path}:{number}: expected a comment, or a line that --update-baseline has written")

@@ -7,7 +7,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from quorate.console import assets
 from quorate.explore.common.language import LANGUAGE, tr
-from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.advice import assumption_of, fix_for
 from quorate.explore.explain.findings import Result
 from quorate.explore.reports import text
 from quorate.explore.reports.diagram import diagram_of
@@ -25,6 +25,7 @@ def render(results: Sequence[Result]) -> str:
     page = template.render(
         results=results,
         text=text,
+        assumption_of=assumption_of,
         fix_for=fix_for,
         diagram_of=diagram_of,
         counted=Counter,

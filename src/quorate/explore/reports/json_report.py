@@ -6,7 +6,7 @@ from typing import Final
 from quorate.explore.application.events import Event
 from quorate.explore.common.data import Change, ChangeKind
 from quorate.explore.common.language import tr
-from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.advice import assumption_of, fix_for
 from quorate.explore.explain.findings import Doubt, ExperimentOutcome, Finding, Result, Verdict
 from quorate.explore.reports import text
 from quorate.explore.stacks.frames import Frame
@@ -43,6 +43,7 @@ def _finding(finding: Finding) -> dict[str, object]:
         "rank": outcome.severity.value,
         "severity": outcome.severity.name.lower(),
         "anomaly": outcome.cause.anomaly.name.lower(),
+        "assumption": _assumption(outcome),
         "location": _frame(blamed) if blamed else None,
         "package_location": _frame(installed) if installed else None,
         "title": text.title(finding),
@@ -56,6 +57,11 @@ def _finding(finding: Finding) -> dict[str, object]:
         "outcome": _outcome(outcome),
         "others": [_outcome(other) for other in finding.others],
     }
+
+
+def _assumption(outcome: ExperimentOutcome) -> dict[str, object] | None:
+    broken = outcome.assumption
+    return broken and {"text": assumption_of(outcome), "subject": broken.subject, "seconds": broken.seconds or None}
 
 
 def _doubt(number: int, doubt: Doubt) -> dict[str, object]:

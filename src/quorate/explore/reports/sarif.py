@@ -8,7 +8,7 @@ from urllib.parse import quote
 from quorate import __version__
 from quorate.explore.application.sqlite_files import project_root
 from quorate.explore.common.language import tr
-from quorate.explore.explain.advice import ADVICE, fix_for
+from quorate.explore.explain.advice import ADVICE, assumption_of, fix_for
 from quorate.explore.explain.findings import Doubt, Finding, Result, Severity
 from quorate.explore.judge.tolerances import Tolerance
 from quorate.explore.reports import text
@@ -53,10 +53,11 @@ def _result(found: Finding, scenario_path: str) -> dict[str, object]:
     marks = text.marks(outcome)
     data = text.difference_lines(outcome.difference) if outcome.difference else [outcome.failure]
     steps = [f"{mark.number}. {mark.sentence} {mark.statement}" for mark in marks]
+    assumed = [f"{tr('Assumes')}: {assumption_of(outcome)}"] if outcome.assumption else []
     return {
         "ruleId": outcome.cause.anomaly.name.lower(),
         "level": "error" if outcome.severity is Severity.DATA_LOSS else "warning",
-        "message": _message("\n".join([text.title(found), *data, *steps, fix_for(outcome), outcome.replay])),
+        "message": _message("\n".join([text.title(found), *assumed, *data, *steps, fix_for(outcome), outcome.replay])),
         "locations": [_location(blamed.path, blamed.line) if blamed else _location(scenario_path, 1)],
         "relatedLocations": [
             {"id": mark.number, "message": _message(mark.sentence), **_location(frame.path, frame.line)}

@@ -3,6 +3,7 @@
 import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from itertools import count, groupby
 from textwrap import indent
 from typing import Final, NamedTuple
@@ -11,7 +12,7 @@ from quorate.common.text_table import display_width, pad, printable
 from quorate.explore.application.events import Event
 from quorate.explore.common.data import Change, Difference, EntryKind
 from quorate.explore.common.language import tr
-from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.advice import assumption_of, fix_for
 from quorate.explore.explain.findings import Doubt, ExperimentOutcome, Finding, Result, Severity, Verdict, route_of
 from quorate.explore.explain.known_findings import accept_line, doubt_lines
 from quorate.explore.judge.tolerances import Excuse
@@ -55,6 +56,7 @@ def finding(found: Finding, *, is_short: bool = False) -> str:
     routes = [f"{route}: {', '.join(resources)}" for route, resources in damage_by_route(found).items()]
     sections = {
         tr("Rank"): rank(found),
+        tr("Assumes"): assumption_of(outcome),
         tr("Code"): blamed_place(outcome),
         tr("Routes"): "\n".join(routes) if len(routes) > 1 else "",
         tr("Fault"): str(outcome),
@@ -187,7 +189,7 @@ def rank(found: Finding) -> str:
 
 def is_summary(found: Finding) -> bool:
     """Return whether this is the finding that summarizes all non-atomic requests. Its outcome is then one example."""
-    return found.outcome.severity is Severity.NOT_ATOMIC
+    return found.outcome.severity is Severity.NOT_ATOMIC and not found.outcome.assumption
 
 
 def damage_by_route(found: Finding) -> dict[str, list[str]]:
@@ -294,17 +296,20 @@ def acceptance(found: Finding) -> list[str]:
     changes = found.outcome.difference.changes if found.outcome.difference else ()
     stored = [change for change in changes if change.entry.kind is not EntryKind.RESPONSE]
     locations = [_pattern(location) for change in stored for location in change.locations]
-    if 0 < len(locations) <= _IGNORED_MAX and MASK not in locations:  # As a pattern, the mask matches everything.
+    can_ignore = not found.outcome.assumption and MASK not in locations  # As a pattern, the mask matches everything.
+    if can_ignore and 0 < len(locations) <= _IGNORED_MAX:
         lines.append(tr("# or, for bookkeeping that never matters: ignore = {names}", names=_toml(locations)))
     return lines
 
 
 def accept_lines(found: Finding) -> list[str]:
     """Return the items for ``accept``. There is one for each route that has the bug."""
+    if found.outcome.assumption:
+        return [accept_line(found.outcomes)]
     by_cause = defaultdict(list)
     for outcome in found.outcomes:
         if not outcome.failure:
-            by_cause[outcome.cause.id].append(outcome)
+            by_cause[outcome.cause.id].append(replace(outcome, assumption=None))
     return sorted(map(accept_line, by_cause.values()))
 
 

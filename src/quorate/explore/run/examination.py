@@ -215,14 +215,16 @@ class Examination:
         verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
         duration = now() - self._started_at
         outcome = replace(self._blank, verdict=verdict, actions=actions, excuses=excuses, duration=duration)
+        outcome = replace(outcome, assumption=self.experiment.assumption)
         if difference or snapshot.failed_check:
             # Only wrong outcomes keep their events, because the captured bytes use a lot of memory.
             wrong = replace(outcome, difference=difference, failure=snapshot.failed_check or "", events=run.events)
             wrong = explain(wrong, self.oracle.fault_free(self._runner, self.experiment))
             queues = self.oracle.queues(self._runner, self.experiment)
-            judged = self._known.judge(
-                replace(wrong, verdict=Verdict.WRONG, severity=severity_of(wrong), queues=queues)
-            )
+            wrong = replace(wrong, verdict=Verdict.WRONG, severity=severity_of(wrong), queues=queues)
+            if broken := self.experiment.assumption:
+                wrong = replace(wrong, cause=wrong.cause._replace(anomaly=broken.anomaly))
+            judged = self._known.judge(wrong)
             if judged.verdict in (Verdict.WRONG, Verdict.KNOWN):
                 return judged
             outcome = replace(outcome, verdict=judged.verdict, excuses=judged.excuses)

@@ -11,6 +11,7 @@ from quorate.explore.application.traffic import PAUSE, PAUSE_COMMIT, Injection, 
 from quorate.explore.application.workload import AppTraits, Later, Schedule, Step, Workload
 from quorate.explore.common import waits
 from quorate.explore.common.footprints import Footprint
+from quorate.explore.explain.causes import Assumption
 from quorate.explore.run.run import Run
 
 
@@ -76,6 +77,8 @@ class Experiment(NamedTuple):
     """The apps whose second copies run during the pause."""
     contested: Footprint = Footprint()
     """The footprint of the paused task. The race counts as tested only if the competitor conflicts with it."""
+    assumption: Assumption | None = None
+    """The assumption that the experiment breaks, if a team may rely on it on purpose."""
 
     @property
     def id(self) -> str:
