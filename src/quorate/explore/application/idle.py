@@ -12,7 +12,14 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
-from quorate.runtime.process.syscalls import cpu_count, open_thread_status, process_ids, process_status, thread_ids
+from quorate.runtime.process.syscalls import (
+    cpu_count,
+    open_thread_status,
+    process_ids,
+    process_status,
+    read_procfs,
+    thread_ids,
+)
 
 TICK: Final = 0.02
 """The seconds between two samples. Each wait is too long by up to this time, and a sample costs about a millisecond."""
@@ -86,11 +93,17 @@ def _parent(pid: int) -> int:
     return int(fields[1]) if fields else 0
 
 
+def _census() -> str:
+    """Return the number of all threads and the newest id. One of them changes whenever a process begins or ends."""
+    return read_procfs("loadavg").partition("/")[2]
+
+
 class _ProcessTable:
     """The parents and children of all processes. The runners share it, because listing the processes is expensive."""
 
     def __init__(self) -> None:
         self._listed_at = 0.0
+        self._census = ""
         self._parents: dict[int, int] = {}
         self._children: dict[int, list[int]] = {}
         self._threads: dict[int, _Threads] = {}
@@ -106,7 +119,9 @@ class _ProcessTable:
 
     def tree(self, root: int) -> list[int]:
         """Return a process and its descendants, parents first."""
-        if time.monotonic() - self._listed_at > TICK / 2:
+        age = time.monotonic() - self._listed_at
+        # A container may get a census that is out of date, so the list also ends by its age.
+        if age > LONG_TICK or (age > TICK / 2 and _census() != self._census):
             self._refresh()
         found = [root]
         for pid in found:
@@ -114,6 +129,7 @@ class _ProcessTable:
         return found
 
     def _refresh(self) -> None:
+        self._census = _census()
         alive = dict.fromkeys(process_ids())
         self._listed_at = time.monotonic()
         if alive.keys() == self._parents.keys():
