@@ -57,8 +57,10 @@ def test_a_restart_may_create_the_row_when_it_recovers(tmp_path: Path) -> None:
     assert {outcome.point for outcome in result.outcomes if not outcome.race} == {"web: postgres COMMIT stock"}
 
 
-@pytest.mark.parametrize("is_like_the_job", [True, False])
-def test_a_start_that_waits_has_raced_only_if_a_job_would_wait_there(is_like_the_job: bool, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("app", "is_like_the_job"), [("web", True), ("web", False), ("worker", False)])
+def test_a_start_that_waits_has_raced_only_if_a_job_would_wait_there(
+    app: str, is_like_the_job: bool, tmp_path: Path
+) -> None:
     async def join(process: Process) -> None:
         async with process.transaction() as sql:
             await (lock(sql, 1) if is_like_the_job else sql("SELECT * FROM stock FOR UPDATE"))
@@ -72,10 +74,11 @@ def test_a_start_that_waits_has_raced_only_if_a_job_would_wait_there(is_like_the
                 await lock(sql, 1)
                 await sql("UPDATE stock SET sold = 1 WHERE id = 2")
 
-    web = Program({"order": enqueue}, programs.polling(sell).background, before_listening=join)
-    result = Simulation({"web": web}, "later = false", schema=SCHEMA).search(tmp_path)
+    apps = {"web": Program({"order": enqueue})}
+    apps[app] = apps.get(app, Program())._replace(background=programs.polling(sell).background, before_listening=join)
+    result = Simulation(apps, "later = false", schema=SCHEMA).search(tmp_path)
     races = [outcome for outcome in result.outcomes if outcome.race and not outcome.has_competitor]
-    verdicts = {outcome.verdict for outcome in races if outcome.point.startswith("web: postgres COMMIT")}
+    verdicts = {outcome.verdict for outcome in races if outcome.point.startswith(f"{app}: postgres COMMIT")}
     assert verdicts == {Verdict.PASSED if is_like_the_job else Verdict.NOT_TESTED}
 
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from quorate.explore.application import traffic
 from quorate.explore.application.deployment import SecondCopyError
+from quorate.explore.application.traffic import Call
 from quorate.explore.application.workload import OCCURRENCES, AppTraits, Later, Point, Step, Workload
 from quorate.explore.common.footprints import Footprint, union
 from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
@@ -164,7 +165,9 @@ async def compete(experiment: Experiment, run: Run) -> str | None:
         if run.deployment.is_starting:
             await run.deployment.stop(*run.deployment.second_copies.values())
         return str(error)
-    return await (_run_action if experiment.competitor else _let_workers_run)(experiment, run)
+    if experiment.competitor:
+        return await _run_action(experiment, run)
+    return await _let_workers_run(experiment, run, job)
 
 
 def _waits_like_a_worker(experiment: Experiment, run: Run, job: Collection[Point]) -> bool:
@@ -174,7 +177,11 @@ def _waits_like_a_worker(experiment: Experiment, run: Run, job: Collection[Point
     """
     taps = [run.deployment.second_copies[app].tap for app in experiment.second_copies]
     waiting = [call for call in run.traffic.pending if call.tap in taps and call is not run.trace.hit]
-    return any(call.footprint and (call.point in job or run.traffic.is_polled(call.point)) for call in waiting)
+    return any(_is_like_a_worker(call, run, job) for call in waiting)
+
+
+def _is_like_a_worker(call: Call, run: Run, job: Collection[Point]) -> bool:
+    return bool(call.footprint) and (call.point in job or run.traffic.is_polled(call.point))
 
 
 async def _run_action(experiment: Experiment, run: Run) -> str | None:
@@ -191,13 +198,16 @@ async def _run_action(experiment: Experiment, run: Run) -> str | None:
     return f"{experiment.competitor} {state}, and sent no conflicting request during the pause"
 
 
-async def _let_workers_run(experiment: Experiment, run: Run) -> str | None:
+async def _let_workers_run(experiment: Experiment, run: Run, job: Collection[Point]) -> str | None:
     deployment, task = run.deployment, experiment.schedule[-1]
     await deployment.wait_at_most(task.wait if isinstance(task, Later) else 0.0)
     await deployment.wait_until_idle(run.longest_sleep)
     for app in experiment.second_copies:
         copy = deployment.second_copies[app]
-        has_looked = any(call.tap is copy.tap and call.footprint for call in run.trace.after_hit)
+        sent = [call for call in run.trace.after_hit if call.tap is copy.tap and call.footprint]
+        # A worker has no port, so its start seems to have ended even while it waits for a lock.
+        is_blocked = any(call in run.traffic.pending for call in sent)
+        has_looked = any(not is_blocked or _is_like_a_worker(call, run, job) for call in sent)
         # At a stored time, the copy was ready in advance. It may be the paused one, or a standby that rightly sleeps.
         had_its_chance = isinstance(task, Later) and task.is_punctual and copy.is_running
         if not has_looked and not had_its_chance:
