@@ -126,8 +126,6 @@ class Examination:
                     return replace(self._blank, verdict=Verdict.IRREGULAR)
                 runner.replace_processes()  # An earlier fault may have ended a thread, or filled a cache.
                 snapshot = await self._run()
-            if self.experiment.step.is_heartbeat and not snapshot.run.was_injected:
-                return replace(self._blank, verdict=Verdict.IRREGULAR)
             self._snapshots, self.stopped_at_fault = [snapshot], snapshot.run.stopped_at_fault
             if not self._is_wrong():
                 await self._look_for_stall(snapshot)
