@@ -49,8 +49,9 @@ def search(folder: Path, *options: str, database: str = "postgres", **variables:
     if not project.exists():
         project.mkdir()
         (project / "app.py").write_text(PROGRAM)
+    services = [database, "redis", *(["consul"] if "CONSUL" in variables.get("ALSO", "") else [])]
     (project / "explore.toml").write_text(
-        f"services = ['{database}', 'redis']\n{SERIAL}schema = 'python app.py schema'\n"
+        f"services = {services}\n{SERIAL}schema = 'python app.py schema'\n"
         "apps.web = 'python app.py $PORT'\nactions.go = 'curl -fsS -XPOST $WEB'"
     )
     report = project / "report.json"
@@ -92,6 +93,7 @@ def test_a_result_is_not_kept_if_the_command_writes_files(tmp_path: Path) -> Non
         ("postgres", "keys.set('site', os.environ['WEB'])"),
         ("postgres", "keys.config_set('notify-keyspace-events', 'Ex')"),
         ("postgres", "open(os.environ['SCRATCH'] + '/token', 'w')"),
+        ("postgres", "assert not os.system('curl -fsS -XPUT -d on $CONSUL_HTTP_ADDR/v1/kv/sale')"),
         ("mariadb", "db.execute('create table sessions (id int primary key) engine = memory')"),
     ],
 )
