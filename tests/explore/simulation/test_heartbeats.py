@@ -120,3 +120,23 @@ def test_a_web_app_with_a_slow_heartbeat_can_be_searched(real_restarts: bool, tm
     assert [found.outcome.symptom for found in result.findings] == ["changed likes.value"]
     assert {outcome.point for outcome in result.outcomes} == {"web: redis SET likes"}
     assert not result.having(Verdict.UNDECIDED)
+
+
+def test_a_process_that_joins_the_recorded_seed_is_no_part_of_a_request(tmp_path: Path) -> None:
+    numbers = count(1)
+
+    async def check_in(process: Process) -> None:
+        own = next(numbers)
+        while True:
+            with suppress(ConnectionError):
+                if (own,) in await process.sql("SELECT id FROM members"):
+                    await process.sql(f"UPDATE members SET seen = {int(process.time())} WHERE id = {own}")
+                else:
+                    await process.sql(f"INSERT INTO members VALUES ({own}, 0) ON CONFLICT DO NOTHING")
+            await process.sleep(2)
+
+    web = Program({"like": programs.read_then_write("likes")}, check_in)
+    schema = "CREATE TABLE members (id INTEGER PRIMARY KEY, seen INTEGER)"
+    result = Simulation({"web": web}, "later = false", is_recorded=True, schema=schema).search(tmp_path)
+    assert {outcome.point for outcome in result.outcomes} == {"web: redis SET likes"}
+    assert [found.outcome.symptom for found in result.findings] == ["changed likes.value"]

@@ -152,7 +152,8 @@ class SimulatedServers:
     async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None:
         self.keys = {key: value.decode() for key, value in snapshot.stores["redis"].items()}
         rows = [(name.split()[0], json.loads(row)) for name, row in snapshot.stores.get("postgres", {}).items()]
-        self.sql.rows = {(table, row[0]): tuple(row) for table, row in rows}
+        spared = {key: row for key, row in self.sql.rows.items() if key[0] in spared_tables}
+        self.sql.rows = {(table, row[0]): tuple(row) for table, row in rows if table not in spared_tables} | spared
         self.clock_shift = 0
         self.clocks.shifts = dict.fromkeys(self.clocks.shifts, 0.0)
 

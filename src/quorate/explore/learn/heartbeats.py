@@ -68,7 +68,8 @@ def assign(runners: Sequence[Runner], workloads: Mapping[str, Workload]) -> dict
 def _suspects(traffic: Traffic, first: Trace, second: Trace, duration: float) -> dict[Point, float]:
     """Return the background writes that a timer may have caused, each with the longest interval that it can have.
 
-    A write is suspect if the idle app sends it too but gets another response, or if it follows an unexplained silence.
+    A write is suspect if it follows an unexplained silence, or if the idle app writes the same data. For example, a
+    heartbeat becomes an insertion if the restored seed lacks its process's row.
     """
     after_silence = {
         effect
@@ -78,12 +79,17 @@ def _suspects(traffic: Traffic, first: Trace, second: Trace, duration: float) ->
     idle_writes = {point: times for (point, outcome), times in traffic.background.items() if outcome.effect}
     intervals = {}
     for point in effects_of(first.steps) & effects_of(step for step in second.steps if not step.in_request):
-        if point in idle_writes:
-            times = idle_writes[point]
-            intervals[point] = max((later - earlier for earlier, later in pairwise(times)), default=duration)
+        related = [times for idle, times in idle_writes.items() if idle == point or _share_data(idle, point)]
+        if related:
+            gaps = [later - earlier for times in related for earlier, later in pairwise(times)]
+            intervals[point] = max(gaps, default=duration)
         elif point in after_silence:
             intervals[point] = duration
     return intervals
+
+
+def _share_data(one: Point, other: Point) -> bool:
+    return (one.app, one.service) == (other.app, other.service) and not set(one.names).isdisjoint(other.names)
 
 
 def _has_sent(trace: Trace, point: Point) -> bool:
