@@ -5,4 +5,4 @@ Such a project can have any version of pytest. The fixtures need pytest 7, so an
 
 import pytest
 
-pytest_plugins = ["quorate.fixtures"] if hasattr(pytest, "StashKey") else []
+pytest_plugins = ["quorate.fixtures", "quorate.finding_tests"] if hasattr(pytest, "StashKey") else []

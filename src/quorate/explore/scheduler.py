@@ -16,10 +16,10 @@ from typing import Final, NamedTuple
 
 from quorate.explore.application.idle import now
 from quorate.explore.application.workload import Workload
-from quorate.explore.explain.findings import ExperimentOutcome, Result, Severity, Verdict, route_of
+from quorate.explore.explain.findings import ExperimentOutcome, Result, Severity, Verdict
 from quorate.explore.explain.known_findings import Known
 from quorate.explore.plan import order
-from quorate.explore.plan.selection import Selection
+from quorate.explore.plan.selection import Selection, routes_of
 from quorate.explore.reports.earlier import EarlierFinding
 from quorate.explore.reports.events import Cleared, Confirmed, Progressed, SearchEvent, StageStarted, Suspected
 from quorate.explore.run.examination import RUN_ERRORS, Examination, untried
@@ -146,7 +146,7 @@ class Scheduler:
         self.oracles.add(batch.oracle)
         for experiment in batch.experiments:
             entry = _Entry(batch.oracle, experiment)
-            is_chosen = selection.has_experiment(entry.id, is_recorded=case.is_recorded)
+            is_chosen = selection.has_experiment(experiment, entry.id, is_recorded=case.is_recorded)
             if is_chosen and entry not in self._planned:
                 self._planned.add(entry)
                 self._queue.append(entry)
@@ -246,9 +246,7 @@ class Scheduler:
                     return source
         for earlier in self._limits.earlier:
             for entry in () if earlier.id in planned else self._queue:
-                tasks = [*entry.experiment.schedule, entry.experiment.competitor]
-                routes = [route_of(task) for task in tasks if task and isinstance(task, str)]
-                if earlier.is_about(routes, is_race=entry.experiment.kind.is_race or bool(entry.experiment.competitor)):
+                if earlier.is_about(routes_of(entry.experiment), is_race=entry.experiment.has_race):
                     return entry
         return None
 

@@ -18,12 +18,12 @@ from quorate.explore.cases.planner import Planner, workload_of
 from quorate.explore.cases.traffic import Replays, TrafficCases
 from quorate.explore.common.language import tr
 from quorate.explore.common.tasks import together
-from quorate.explore.explain.findings import Result
+from quorate.explore.explain.findings import Result, route_of
 from quorate.explore.explain.known_findings import Known
 from quorate.explore.learn import survey
 from quorate.explore.learn.runners import Runners
 from quorate.explore.learn.survey import Survey
-from quorate.explore.plan.selection import Selection
+from quorate.explore.plan.selection import Focus, Selection
 from quorate.explore.reports import coverage
 from quorate.explore.reports.earlier import EarlierFinding
 from quorate.explore.reports.events import SearchEvent, StageStarted
@@ -180,7 +180,7 @@ class Search:
         scenario, selection, cases = self._scenario, self._options.selection, None
         ambient = {point for kind in replays.traffic.kinds for point in kind.ambient} if replays else set()
         planner = Planner(scenario, surveyed, ambient, can_pass_time=runners[0].can_pass_time)
-        if replays and (replays.kinds or not selection.replay):
+        if replays and (replays.kinds or not selection.is_narrow):
             cases = TrafficCases(replays, surveyed, planner, scenario, selection)
             self.result.gaps += cases.replay_gaps()
             cases.require_writes()
@@ -190,9 +190,25 @@ class Search:
             scheduler.workloads += map(workload_of, own)
             scheduler.add(planner.batch(own))
             scheduler.sources.extend(planner.probes(own))
-        if not (replays and selection.replay):
+        if not (replays and selection.is_narrow):
             survey.require_traffic(runners)
+        if selection.focus:
+            self._narrow(scheduler, selection.focus)
         return cases
+
+    def _narrow(self, scheduler: Scheduler, focus: Focus) -> None:
+        """Drop the probes that a kept finding does not need. Raises QuorateError if its requests have not run."""
+        working = {route_of(str(workload.schedule[-1])) for workload in scheduler.workloads if workload.footprint}
+        if missing := sorted(focus.routes - working):
+            raise QuorateError(
+                f"the test needs {' and '.join(missing)}, but the scenario sends no such request that succeeds and "
+                "uses the data. If a route or an action has a new name, change it in the test's file"
+            )
+        if focus.is_race and not self._scenario.races:
+            raise QuorateError("the test needs races, but the scenario has races = false")
+        for source in [source for source in scheduler.sources if source.is_probe and not focus.is_timer]:
+            scheduler.sources.remove(source)
+        self.result.limits.append(tr("All but the routes of the kept finding, and its kind of experiment."))
 
     async def _experiment(
         self, scheduler: Scheduler, runners: Sequence[Runner], surveyed: Survey, replays: Replays | None
@@ -218,7 +234,11 @@ class Search:
         # Another shard may have the timers of a recorded request.
         is_partial = selection.replay or (cases and selection.shard_count > 1)
         if not (is_partial or scheduler.sources):
-            self.result.gaps += coverage.idle_workers(runner, surveyed.profile, scheduler.workloads)
+            focus = selection.focus
+            apps = [app for app in self._scenario.apps if not focus or app.name == focus.worker]
+            self.result.gaps += coverage.idle_workers(runner, apps, surveyed.profile, scheduler.workloads)
+            if focus and focus.is_timer and not any(workload.is_timer for workload in scheduler.workloads):
+                self.result.gaps.append(tr("The timer of the kept finding, because it has started no work."))
         coverage.describe(self.result, runner, surveyed.profile, scheduler.workloads, surveyed.apps, scheduler.oracles)
 
     def _time_after(self, share: float) -> float:
@@ -256,7 +276,9 @@ class Search:
                 "search it again"
             )
         has_writes = any(step.is_effect for workload in scheduler.workloads for step in workload.steps)
-        if has_writes and (self._options.selection.shard_count > 1 or self.result.gaps):
+        # The fix of a kept finding may have left no point at which another request could interfere.
+        selection = self._options.selection
+        if has_writes and (selection.shard_count > 1 or selection.focus or self.result.gaps):
             return
         raise ApplicationError(
             "no action made an app write anything, so there is no write to inject a fault into. The code to search "

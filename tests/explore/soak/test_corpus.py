@@ -1,4 +1,7 @@
-"""The search names each bug of the corpus and of the Spring recipes, and finds nothing in their fixes."""
+"""The search names each bug of the corpus and of the Spring recipes, and finds nothing in their fixes.
+
+Each finding is also kept as a test, which must fail on the bug and pass on the fix.
+"""
 
 import os
 import shlex
@@ -9,14 +12,14 @@ from pathlib import Path
 
 import pytest
 from tests.explore.support.corpus import CORPUS, copy_of
-from tests.explore.support.scenarios import EXPECTED_FINDINGS, doubts_of, findings_of
+from tests.explore.support.scenarios import EXPECTED_FINDINGS, doubts_of, explore, findings_of
 from tests.support.databases import MariaDB
 from tests.support.processes import PACKAGES, ROOT
 
 PROGRAMS = {("corpus", name): CORPUS for name in EXPECTED_FINDINGS["corpus"]}
 PROGRAMS |= {("recipes", name): ROOT / "examples/recipes" for name in EXPECTED_FINDINGS["recipes"] if "/" in name}
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800), pytest.mark.usefixtures("mysql_on_path")]
+pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("mysql_on_path")]
 
 
 @pytest.fixture(autouse=True)
@@ -29,6 +32,7 @@ def mysql_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv("PATH", str(tmp_path / "bin"), prepend=os.pathsep)
 
 
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize(("group", "name"), PROGRAMS)
 def test_the_findings_are_those_of_the_table(tmp_path: Path, group: str, name: str) -> None:
     scenario = copy_of(name, tmp_path, PROGRAMS[group, name])
@@ -40,9 +44,18 @@ def test_the_findings_are_those_of_the_table(tmp_path: Path, group: str, name: s
     if name == "spring_shop/explore":
         subprocess.run(["mvn", "-q", "-DskipTests", "package"], cwd=scenario.parent, check=True)
     findings = findings_of(scenario, "--jobs=1", FIXED="0", PYTHONPATH=packages)
+    for number in range(1, len(findings) + 1):
+        explore(scenario, 0, f"--keep={number}")
     doubts = []
-    if name == "spring_shop/explore":  # Its twin still has Spring's empty response after a failed write.
+    if name == "spring_shop/explore":
+        findings = sorted(set(findings))  # How the damage of one line is grouped depends on the order of experiments.
+        # Its twin still has Spring's empty response after a failed write.
         assert [row.partition(",")[0] for row in findings_of(scenario, "--jobs=1", FIXED="1")] == ["empty_success"]
     else:
         doubts = doubts_of(scenario, "--jobs=1", FIXED="1", PYTHONPATH=packages)
     assert (findings, doubts) == (EXPECTED_FINDINGS[group][name], EXPECTED_FINDINGS["doubts"].get(name, []))
+
+    for kept in sorted(scenario.parent.glob("explore-tests/*")):
+        if not kept.name.startswith("empty_success"):
+            explore(f"--test={kept}", 1, "--jobs=1", FIXED="0", PYTHONPATH=packages)
+            explore(f"--test={kept}", (0, 3) if doubts else 0, "--jobs=1", FIXED="1", PYTHONPATH=packages)

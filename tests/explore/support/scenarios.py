@@ -72,7 +72,7 @@ def replay(kind: ExperimentKind, request: str, *, competitor: str = "", schedule
 
 
 def explore(
-    scenario: Path, status: int | Collection[int], *options: str, system: Sequence[str] = (), **variables: str
+    scenario: Path | str, status: int | Collection[int], *options: str, system: Sequence[str] = (), **variables: str
 ) -> str:
     """Return the output of a search that must exit with ``status``. ``system`` is a prefix from ``systems``."""
     command = [*system, *EXPLORE, str(scenario), *options]

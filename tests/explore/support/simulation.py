@@ -29,6 +29,7 @@ from quorate.explore.application.web_client import WebRequest
 from quorate.explore.common.data import DataEntry, EntryKind
 from quorate.explore.common.footprints import Catalog
 from quorate.explore.explain.findings import Result
+from quorate.explore.plan.selection import Focus, Selection
 from quorate.explore.reports.earlier import EarlierFinding
 from quorate.explore.requests.kinds import RecordedTraffic, RequestKind, Sample
 from quorate.explore.run.runner import RunnerSettings
@@ -536,6 +537,7 @@ class Simulation:
         budget: float = math.inf,
         real_restarts: bool = False,
         earlier: Sequence[EarlierFinding] = (),
+        focus: Focus | None = None,
     ) -> Result:
         described = self._scenario(folder)
 
@@ -553,7 +555,7 @@ class Simulation:
         recording = self._recording() if self.is_recorded else None
         settings = RunnerSettings(real_restarts=real_restarts)
         options = Options(open_application, jobs, processors, "explore", budget, recording=recording, settings=settings)
-        search = Search(described, replace(options, earlier=earlier), lambda _: None)
+        search = Search(described, replace(options, earlier=earlier, selection=Selection(focus=focus)), lambda _: None)
         run_virtually(search.run())
         return search.result
 

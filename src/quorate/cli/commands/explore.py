@@ -26,6 +26,7 @@ from quorate.cluster.description import ClusterDescription, Producer
 from quorate.cluster.services import mysql
 from quorate.cluster.uniform.producer import UniformCluster
 from quorate.errors import QuorateError, UsageError
+from quorate.explore import kept
 from quorate.explore.application.launcher import Launcher
 from quorate.explore.common.language import LANGUAGE, LANGUAGES
 from quorate.explore.explain import known_findings
@@ -42,6 +43,7 @@ from quorate.explore.scenario import LATER_MAX, Scenario, load
 from quorate.explore.search import Options, Search
 from quorate.runtime.process import syscalls
 
+_SCENARIO: Final = "explore.toml"
 _UNSETTLED: Final = 3
 _NOISY_LOGGERS: Final = ("mail.log", "quorate.faults.forwarder")
 """The loggers that warn about each login, and about each connection to a process that the search has killed."""
@@ -58,7 +60,7 @@ _KAFKA_SETTINGS: Final = {"log.message.timestamp.after.max.ms": str(2 * LATER_MA
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
-    add("scenario", metavar="SCENARIO", nargs="?", default="explore.toml", help="a TOML file (default: %(default)s)")
+    add("scenario", metavar="SCENARIO", nargs="?", default=_SCENARIO, help="a TOML file (default: %(default)s)")
     add("--init", action="store_true", help="write a scenario for this project unless the file exists, and try it")
     add("--yes", action="store_true", help="let --init run the scenario's commands and download servers without asking")
     source = parser.add_mutually_exclusive_group().add_argument
@@ -75,6 +77,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--rebuild-schema", action="store_true", help="run schema again, even if an earlier search has kept its result")
     add("--host-network", action="store_true", help="run without isolation, so that your own servers can be reached")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
+    add("--keep", metavar="N", type=int, help="save finding N of the latest search as a regression test")
+    add("--test", metavar="FILE", help="run a test that --keep has saved, which fails while its bug exists")
     add("--shard", metavar="N/COUNT", default="1/1", help="run one share of the search, such as 2/8")
     add("--baseline", metavar="FILE", help="accept the known findings in this file, so that only new ones fail")
     add("--update-baseline", action="store_true", help="add the findings of this search to that file")
@@ -105,6 +109,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Return the exit status, once all processes have ended. Raises UsageError."""
+    _require_compatible_options(arguments)
+    if arguments.keep is not None:
+        saved = kept.write(Path(arguments.scenario), arguments.keep)
+        report(
+            f"saved {saved}. Run it with pytest, or with: {shlex.join(['quorate', 'explore', '--test', str(saved)])}"
+        )
+        return 0
+    test = kept.read(Path(arguments.test)) if arguments.test else None
+    arguments.scenario = str(test.scenario) if test else arguments.scenario
     path = Path(arguments.scenario)
     LANGUAGE.set(arguments.lang or locale_language())
     downloads.extend_path()
@@ -136,7 +149,24 @@ def run(arguments: argparse.Namespace) -> int:
     cluster = _cluster(scenario, arguments)
     _set_up_process()
     with launcher:
-        return _search(arguments, scenario, cluster, recording, launcher)
+        return _search(arguments, scenario, cluster, recording, launcher, test)
+
+
+def _require_compatible_options(arguments: argparse.Namespace) -> None:
+    if arguments.test and arguments.scenario != _SCENARIO:
+        raise UsageError("--test takes no scenario, because the test's file names it")
+    modes = {
+        "--keep": arguments.keep is not None,
+        "--test": arguments.test,
+        "--init": arguments.init,
+        "--replay": arguments.replay,
+        "--shard": arguments.shard != "1/1",
+        "--baseline": arguments.baseline,
+        "--allow-partial": arguments.allow_partial,
+    }
+    given = [name for name, value in modes.items() if value]
+    if len(given) > 1 and given[0] in ("--keep", "--test"):
+        raise UsageError(f"{given[0]} cannot be combined with {given[1]}")
 
 
 def _set_up_process() -> None:
@@ -156,6 +186,7 @@ def _search(
     cluster: ClusterDescription,
     recording: RecordedTraffic | None,
     launcher: Launcher,
+    test: kept.KeptFinding | None,
 ) -> int:
     for port, count in Counter(app.port for app in scenario.apps if app.port).items():
         if count > 1:
@@ -166,8 +197,9 @@ def _search(
         scenario = replace(
             scenario, apps=[app._replace(one_copy=app.one_copy or bool(app.port)) for app in scenario.apps]
         )
-    is_whole = not arguments.replay and _selection(arguments).shard_count == 1
-    findings_file = archive.default_path(scenario.path).with_suffix(".findings") if is_whole else None
+    selection = _selection(arguments)._replace(focus=test.focus if test else None)
+    is_whole = not selection.is_narrow and selection.shard_count == 1
+    findings_file = archive.findings_path(scenario.path) if is_whole else None
     options = Options(
         open_application=partial(launcher.open, scenario, cluster),
         build=partial(launcher.build, scenario, cluster),
@@ -175,11 +207,11 @@ def _search(
         first_runners=_runner_count(arguments, per_processor=1, shares_port=shares_port),
         command=_command(arguments),
         budget=duration.seconds("--budget", arguments.budget) or _own_budget(scenario) or math.inf,
-        selection=_selection(arguments),
+        selection=selection,
         known=_known_findings(arguments),
         records_user=arguments.record,
         recording=recording,
-        earlier=earlier.read(findings_file) if findings_file else (),
+        earlier=earlier.read(findings_file) if findings_file else [test.first] if test else (),
         settings=RunnerSettings(arguments.reset, arguments.real_restarts),
     )
     # Write placeholder reports first. This detects an unwritable path early. It also ensures that a killed search does
@@ -192,11 +224,16 @@ def _search(
     _write_reports(arguments, result)
     if findings_file:
         _keep_findings(findings_file, options.earlier, result, earlier.settings_of(scenario))
+    if findings_file and result.findings:
+        report(f"to keep a finding as a test: {shlex.join(['quorate', 'explore', arguments.scenario, '--keep', '1'])}")
     terminal.finish(result)
     if arguments.json == "-":
         sys.stdout.write(json_report.render(result))
     if was_interrupted:
         return interrupts.INTERRUPTED
+    if test and result.findings and test.is_fixed_in(result):
+        report("these findings are other bugs, which the search had reported beside the kept one")
+        result = replace(result, findings=[])
     if arguments.update_baseline:
         wrong, doubtful = search.result.having(Verdict.WRONG), search.result.having(Verdict.DOUBTFUL)
         lines = known_findings.doubt_lines(guess for outcome in [*wrong, *doubtful] for guess in outcome.guesses)
@@ -213,7 +250,8 @@ def _keep_findings(path: Path, known: Sequence[earlier.EarlierFinding], result: 
     for finding in fixed:
         report(f"fixed since the previous search: {finding.title}")
     try:
-        earlier.write(path, [*(earlier.EarlierFinding.of(found, settings) for found in result.findings), *untested])
+        found = [earlier.EarlierFinding.of(finding, settings, result.findings) for finding in result.findings]
+        earlier.write(path, [*found, *untested])
     except OSError as error:
         report(f"cannot save {path} ({error.strerror}), so the next search will not begin with these findings")
 

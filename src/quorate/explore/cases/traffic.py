@@ -160,6 +160,7 @@ class TrafficCases:
         self._unreplayed = sorted(kinds.keys() - working.keys() - self._problems.keys())
         self._idle_routes = set(map(route_of, working)) - set(map(route_of, self._replayed))
         self._uncombined: list[str] = []
+        self._has_combined = False
         self._have_met: dict[str, bool] = {}
         """For each tried pair of routes that must meet in a table, whether they have used the same row."""
         for first, second in permutations(self._replayed.values(), 2):
@@ -177,7 +178,7 @@ class TrafficCases:
             yield tr("These requests, because the budget has left no time to replay them: {names}.", names=names)
         problems = dict(self._problems)
         for route, status in self._traffic.unreached.items():
-            if not self._scenario.skips(route) and not self._selection.replay:
+            if not self._scenario.skips(route) and not self._selection.is_narrow:
                 problems[route] = (
                     f"no recorded request succeeded (status {status}). Check that the tests can log in, and that "
                     "their token has not expired."
@@ -190,6 +191,9 @@ class TrafficCases:
         return [replayed.workload for replayed in self._replayed.values()]
 
     def gaps(self) -> Iterator[str]:
+        focus = self._selection.focus
+        if focus and focus.is_pair and self._uncombined and not self._has_combined:
+            yield tr("The finding's two requests, because no saved data lets both succeed alone.")
         for routes, have_met in sorted(self._have_met.items()):
             line = f"gap | never_met | {routes}"
             if not have_met and line not in self._scenario.accept:
@@ -294,6 +298,7 @@ class TrafficCases:
         if not found:
             self._uncombined.append(" and ".join(names))
             return None
+        self._has_combined = True
 
         def promise(working: _WorkingPair) -> tuple[bool, bool, int]:
             # A guest that reads a row and saves it unchanged can still undo the host's update.

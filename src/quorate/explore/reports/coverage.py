@@ -2,7 +2,7 @@
 
 import json
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from quorate.explore.application.executables import FIXED_CLOCK
 from quorate.explore.application.workload import OCCURRENCES, AppTraits, Workload
@@ -13,6 +13,7 @@ from quorate.explore.judge.noise import is_named
 from quorate.explore.run.case import Profile
 from quorate.explore.run.oracle import Oracle
 from quorate.explore.run.runner import Runner
+from quorate.explore.scenario import App
 from quorate.explore.services import SERVICES
 from quorate.runtime.process.faketime import MISSING
 
@@ -58,11 +59,11 @@ def describe(
     result.not_compared.append(tr("Files, the order of effects, and all but one of the responses to an action."))
 
 
-def idle_workers(runner: Runner, profile: Profile, workloads: Sequence[Workload]) -> Iterator[str]:
+def idle_workers(runner: Runner, apps: Iterable[App], profile: Profile, workloads: Sequence[Workload]) -> Iterator[str]:
     """Yield a gap for each app that looks for work, but has never been seen doing any."""
     steps = [step for workload in workloads for step in workload.steps]
     busy = {step.point.app for step in steps if step.is_effect and not step.in_request}
-    for app in runner.scenario.apps:
+    for app in apps:
         # A web app may only watch its database, so its user can declare with later = false that it has no timers.
         is_worker = not app.is_web_app or (runner.scenario.later and app.name in profile.background_apps)
         line = f"gap | idle_worker | {app.name}"

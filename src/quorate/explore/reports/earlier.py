@@ -30,12 +30,37 @@ class EarlierFinding(NamedTuple):
     """The routes of its other experiments."""
     settings: str = ""
     """The ``settings_of`` its scenario."""
+    anomaly: str = ""
+    worker: str = ""
+    """The app in whose background work the fault was injected."""
+    other_anomalies: Sequence[str] = ()
+    other_data: Sequence[str] = ()
+    """The anomalies and the damaged resources that only the search's other findings had in the same routes."""
 
     @classmethod
-    def of(cls, finding: Finding, settings: str = "") -> "EarlierFinding":
-        outcome, title = finding.outcome, text.title(finding)
-        others = sorted({tuple(sorted(other.routes)) for other in finding.others})
-        return cls(_id_of(outcome), title, sorted(outcome.routes), outcome.race, bool(outcome.when), others, settings)
+    def of(cls, finding: Finding, settings: str = "", findings: Sequence[Finding] = ()) -> "EarlierFinding":
+        outcome, own = finding.outcome, finding.outcomes
+        wrong = [other for found in findings for other in found.outcomes]
+        beside = [other for other in wrong if (set(other.routes), other.race) == (set(outcome.routes), outcome.race)]
+        is_in_background = any(event.fault and not event.request for event in outcome.events)
+        return cls(
+            _id_of(outcome),
+            text.title(finding),
+            sorted(outcome.routes),
+            outcome.race,
+            bool(outcome.when),
+            sorted({tuple(sorted(other.routes)) for other in finding.others}),
+            settings,
+            _anomaly_of(outcome),
+            outcome.app if is_in_background else "",
+            sorted(set(map(_anomaly_of, beside)) - set(map(_anomaly_of, own))),
+            sorted(_damaged(beside) - _damaged(own)),
+        )
+
+    def is_other_bug(self, outcome: ExperimentOutcome) -> bool:
+        """Return whether a wrong outcome is like one that the search reported separately from this finding."""
+        has_other_data = bool(outcome.damaged) and outcome.damaged <= set(self.other_data)
+        return has_other_data or _anomaly_of(outcome) in self.other_anomalies
 
     @property
     def case_id(self) -> str:
@@ -73,6 +98,14 @@ def progress(earlier: Sequence[EarlierFinding], result: Result, settings: str = 
         elif not result.is_complete and not any(outcome.verdict is Verdict.WRONG for outcome in related):
             untested.append(finding)
     return Progress(fixed, untested)
+
+
+def _damaged(outcomes: Iterable[ExperimentOutcome]) -> set[str]:
+    return {resource for outcome in outcomes for resource in outcome.damaged}
+
+
+def _anomaly_of(outcome: ExperimentOutcome) -> str:
+    return outcome.cause.anomaly.name.lower()
 
 
 def _id_of(outcome: ExperimentOutcome) -> str:

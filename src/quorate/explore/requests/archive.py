@@ -32,6 +32,11 @@ def default_path(scenario: Path) -> Path:
     return scenario.parent / ".quorate-recordings" / f"{scenario.stem}.recording"
 
 
+def findings_path(scenario: Path) -> Path:
+    """Return the file beside the recording that has the findings of the latest search."""
+    return default_path(scenario).with_suffix(".findings")
+
+
 def write(path: Path, traffic: RecordedTraffic) -> None:
     """Write the traffic to ``path``, which comes from ``default_path``, replacing any old file. Raises OSError."""
     contents: dict[bytes, int] = {}

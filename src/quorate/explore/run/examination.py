@@ -75,7 +75,7 @@ def untried(experiment: Experiment, case: Case, command: str) -> ExperimentOutco
         app=step.point.app,
         occurrence=step.occurrence,
         when=str(task) if isinstance(task, Later) else "",
-        race=experiment.kind.is_race or bool(experiment.competitor),
+        race=experiment.has_race,
         has_competitor=bool(experiment.competitor),
         expires_session=experiment.kind.expires_session,
         with_own_job=experiment.kind.is_race and not (experiment.competitor or experiment.second_copies),

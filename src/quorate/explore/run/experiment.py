@@ -88,6 +88,11 @@ class Experiment(NamedTuple):
         return hashlib.sha256(repr(identity).encode()).hexdigest()[:8]
 
     @property
+    def has_race(self) -> bool:
+        """Whether another action or a second worker runs while the request is paused."""
+        return self.kind.is_race or bool(self.competitor)
+
+    @property
     def target(self) -> Target:
         # Only the response of a poll shows whether it has found work, so a poll gets its fault there.
         is_after_poll = self.step.is_poll and self.kind.injection is not PAUSE_COMMIT

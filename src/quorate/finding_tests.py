@@ -1,0 +1,28 @@
+"""Lets pytest run the files that ``quorate explore --keep`` writes."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+
+def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> pytest.Collector | None:
+    return _FindingFile.from_parent(parent, path=file_path) if file_path.name.endswith(".finding.toml") else None
+
+
+class _FindingFile(pytest.File):
+    def collect(self) -> Iterator[pytest.Item]:
+        yield _FindingTest.from_parent(self, name="is_fixed")
+
+
+class _FindingTest(pytest.Item):
+    def runtest(self) -> None:
+        command = [sys.executable, "-m", "quorate", "explore", "--test", str(self.path)]
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        if done.returncode:
+            pytest.fail(done.stdout.decode(errors="replace"), pytrace=False)
+
+    def reportinfo(self) -> tuple[Path, int, str]:
+        return self.path, 0, self.path.name
