@@ -186,3 +186,7 @@ def run(demo: Demo) -> None:
         demo.check(
             not any(found.values()), "The leader stores and acknowledges nothing while too few replicas are in sync"
         )
+    demo.say(
+        "To test your own application, run quorate explore with the service kafka. If a producer has acks=0 or "
+        "acks=1, the leader fails before its follower has the record."
+    )

@@ -142,3 +142,7 @@ def run(demo: Demo) -> None:
         exact = found["total"] == found["made"]
         demo.check(exact, "{made} increments, {conflicts} retries, and the counter is {total}", **found)
         show(demo, kv, {}, cluster.kv.leader.name)
+    demo.say(
+        "To test your own application, run quorate explore. It pauses a request between its read and its write, lets "
+        "another one run, and reports a lost update."
+    )

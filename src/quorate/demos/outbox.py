@@ -160,3 +160,7 @@ def run(demo: Demo) -> None:
         found = count(5, TOPIC)
         once = found["orders"] == found["shipments"] == 1
         demo.check(once, "Nothing is lost or repeated: {orders} order, {shipments} shipment", **found)
+    demo.say(
+        "To test your own application, run quorate explore. It kills the application between a commit and its event, "
+        "and reports an event that is lost or applied twice."
+    )

@@ -117,3 +117,7 @@ def run(demo: Demo) -> None:
         demo.check(
             kept and adopted == ["seat/8=bob"], "The new leader has kept both bookings, and no seat has two owners"
         )
+    demo.say(
+        "A client cannot tell whether a failed leader has committed its write. To test your own application, run "
+        "quorate explore. It loses the response to each write, and reports an effect that happens twice."
+    )

@@ -169,3 +169,7 @@ def run(demo: Demo) -> None:
     for part in without_sentinels, failover, loss, prevention:
         demo.clear()
         part(demo)
+    demo.say(
+        "To test your own application, run quorate explore with the service sentinel. The master fails after each "
+        "write that no replica has, and your requests must then work again."
+    )

@@ -212,3 +212,7 @@ def run(demo: Demo) -> None:
         zk.stop()
         leader.start()
         partition(demo, ensemble, registry)
+    demo.say(
+        "To test your own services, run quorate explore with the service eureka or consul. It kills a service during "
+        "a call, and loses the call's response, to see whether a retry does harm."
+    )

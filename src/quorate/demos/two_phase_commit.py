@@ -193,3 +193,7 @@ def run(demo: Demo) -> None:
         demo.state(locked == 2, text, count=locked)
         program.recover()
         check(2, "Recovery committed it at both banks: Alice {alice} + Bob {bob} = {total}")
+    demo.say(
+        "To test your own application, run quorate explore. It fails or kills the application at each write, and "
+        "reports a change that reaches only one system."
+    )

@@ -129,3 +129,7 @@ def run(demo: Demo) -> None:
                 zk.sync("/")
                 copies.append(zk.get_children("/orders"))
         demo.check(copies == [["1"]] * 3, "All three members have the acknowledged write, and none has the other one")
+    demo.say(
+        "To test your own application, run quorate explore with the service zookeeper. It loses responses and expires "
+        "sessions, as a failed leader or a partition can."
+    )
