@@ -43,7 +43,8 @@ TEMPLATE: Final = """\
 # variables, KAFKA_BOOTSTRAP_SERVERS, REDIS_URL, HTTP_URL, SMTP_HOST and SMTP_PORT.
 # SCRATCH names a private folder for files such as PID files and cookies.
 
-services = ["postgres"]  # also mysql, mariadb, kafka, redis, zookeeper and consul; "mysql:13306" adds a port
+# Also mysql, mariadb, kafka, redis, sentinel, zookeeper, consul and eureka. "mysql:13306" adds a port.
+services = ["postgres"]
 # compose = "compose.yaml"  # take the servers from this file instead
 # topics = ["orders", "payments:3"]
 # budget = "10m"  # begin no run after this time
@@ -350,7 +351,7 @@ def _services(top: _Table) -> tuple[list[str], dict[int, str]]:
         services.append(name)
         if port:
             ports[int(port)] = "mysql" if name == "mariadb" else name
-    return list(dict.fromkeys(services)), ports
+    return list(dict.fromkeys(services + ["redis"] * ("sentinel" in services))), ports
 
 
 def _is_port(text: str) -> bool:

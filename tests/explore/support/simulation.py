@@ -121,6 +121,7 @@ class SimulatedServers:
 
     upstream_databases = gaps = ()
     can_rewind = True
+    has_failed_over = False
 
     def __init__(self, clocks: SimulatedClocks, schema: str, on_read: Callable[[list[DataEntry]], None]) -> None:
         self.clocks = clocks
@@ -175,6 +176,24 @@ class SimulatedServers:
 
     async def forget_messages(self) -> None:
         """There are no messages."""
+
+    def is_unknown_to(self, copies: Collection[str], now: float) -> bool:
+        return False
+
+    async def stall_redis_replicas(self) -> bool:
+        return False
+
+    async def fail_over_redis(self) -> None:
+        """There are no replicas."""
+
+    async def add_kafka_follower(self, topics: Collection[str]) -> bool:
+        return False
+
+    async def fail_over_kafka(self, produce: Callable[[], Awaitable[None]]) -> None:
+        """There are no replicas."""
+
+    async def fail_back(self) -> None:
+        """There are no replicas."""
 
     async def expire(self, sessions: ClientSessions) -> None:
         """There are no sessions."""

@@ -41,6 +41,8 @@ from quorate.explore.requests.kinds import RecordedTraffic
 from quorate.explore.run.runner import RunnerSettings
 from quorate.explore.scenario import LATER_MAX, Scenario, load
 from quorate.explore.search import Options, Search
+from quorate.explore.services import SERVICES, kafka_follower, sentinel
+from quorate.explore.services.eureka import EurekaServer
 from quorate.runtime.process import syscalls
 
 _SCENARIO: Final = "explore.toml"
@@ -327,6 +329,8 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
     for name in upstream:
         if name not in scenario.services:
             raise UsageError(f"--upstream {name}: expected one of the services of {scenario.path}")
+        if SERVICES[name].is_directory or (name == "redis" and "sentinel" in scenario.services):
+            raise UsageError(f"--upstream {name}: the search needs its own servers for sentinel and eureka")
         if name != "kafka" and not arguments.reset:
             raise UsageError(f"--upstream {name} needs --reset COMMAND: the search resets only its own servers")
     producer: Producer
@@ -341,15 +345,18 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
     elif arguments.compose_skip or arguments.compose_allow:
         raise UsageError(f"--compose-skip and --compose-allow have no effect without compose in {scenario.path}")
     else:
-        sizes = {name: None if name in upstream else 1 for name in scenario.services}
-        settings = {"kafka": _KAFKA_SETTINGS} if sizes.get("kafka") else {}
+        sizes = {name: None if name in upstream else 1 for name in scenario.services if name != "eureka"}
+        if "sentinel" in sizes:
+            sizes |= dict.fromkeys(("sentinel", "redis"), sentinel.MEMBERS)
+        settings = {"kafka": _KAFKA_SETTINGS | kafka_follower.SETTINGS} if sizes.get("kafka") else {}
         producer = UniformCluster(sizes, upstream=upstream, settings=settings, mariadb=scenario.wants_mariadb)
         if sizes.get("mysql"):
             mysql.find(mariadb=scenario.wants_mariadb)  # Report a missing server before the build.
     # The search has its own proxies, so it needs the cluster's fault injection in only two cases: to proxy upstream
     # servers, and to advance the clock for the sessions of ZooKeeper and Consul.
     faults = bool(upstream or {"zookeeper", "consul"} & set(producer.services))
-    return ClusterDescription([producer], faults=faults, timeout=max(_CLUSTER_TIMEOUT, scenario.timeout))
+    producers = [producer, EurekaServer()] if "eureka" in scenario.services else [producer]
+    return ClusterDescription(producers, faults=faults, timeout=max(_CLUSTER_TIMEOUT, scenario.timeout))
 
 
 def _runner_count(arguments: argparse.Namespace, per_processor: int, *, shares_port: bool) -> int:

@@ -166,6 +166,13 @@ class Deployment:
             await self.servers.clear_decision_logs()
         self.has_been_ahead = False
 
+    async def wait_for_discovery(self) -> None:
+        """Wait until the running apps have fetched each other's addresses from Eureka."""
+        names = [copy.tap.name for copy in self.running]
+        if self.servers.is_unknown_to(names, self.clock.now):
+            await self.wait_at_most(waits.SLOW_TIMER, lambda: not self.servers.is_unknown_to(names, self.clock.now))
+            await self.wait_at_most(waits.QUIET_MIN)
+
     async def expire_sessions(self, copy: Copy) -> None:
         await self.servers.expire(copy.tap.sessions)
         await self.servers.skip_earlier_runs(copy.tap.sessions)

@@ -46,6 +46,7 @@ class Role(Enum):
     FIRST_ACCESS = "{actor} begins to use the data."
     ACCESS_BETWEEN = "{actor} uses the same data in between."
     SECOND_ACCESS = "{actor} continues with data that the other one has used."
+    LOST = "{actor} makes this change, which the failover takes back."
     CLAIM = "{actor} takes the job."
     REQUEUE = "{actor} takes the job back, although it is still running."
     LOCK = "{actor} takes a lock."

@@ -117,7 +117,8 @@ class Launcher:
             fake_port = next(self._ports) if scenario.fake else 0
             kept = shared.schemas.result if shared.schemas else None
             cluster = cluster._replace(initial_data=shared.schemas.initial_data) if shared.schemas else cluster
-            servers = LocalServers(cluster, fake_port, clocks, shared.isolation.names if shared.isolation else None)
+            names = shared.isolation.names if shared.isolation else None
+            servers = LocalServers(cluster, fake_port, clocks, names, self._ports)
             cleanup.push_async_callback(servers.close)
             await servers.connect(scenario)
             application = LocalApplication(scenario, servers, clocks, shared, cleanup)

@@ -4,7 +4,7 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -13,6 +13,7 @@ from quorate.clients.zookeeper.session import UnsentError
 from quorate.cluster.description import ClusterDescription
 from quorate.cluster.inspection.errors import AlreadyExistsError
 from quorate.cluster.messages import MemberStatus
+from quorate.cluster.services import eureka
 from quorate.cluster.services.database import CLOCK_SHIFT
 from quorate.common.address import join_host_port, split_host_port
 from quorate.errors import UsageError
@@ -28,16 +29,19 @@ from quorate.explore.network.networks import ANY_HOST, HOST
 from quorate.explore.scenario import Scenario
 from quorate.explore.services import SERVICES, SQL_SERVICES, messages
 from quorate.explore.services.consul import ConsulStore
+from quorate.explore.services.eureka import EurekaStore
 from quorate.explore.services.kafka import KafkaStore
+from quorate.explore.services.kafka_follower import KafkaFollower
 from quorate.explore.services.large_table import BASELINE
 from quorate.explore.services.messages import MessageStore
+from quorate.explore.services.redis.store import RedisStore
 from quorate.explore.services.schema_cache import SchemaCache, SchemaResult
+from quorate.explore.services.sentinel import SentinelStore
 from quorate.explore.services.store import StoreBusyError, StoreError
 from quorate.explore.services.store_set import PlacedStore, StoreSet
 from quorate.explore.services.traits import Server
 from quorate.faults.forwarder import Address
 from quorate.faults.http_recorder import HttpRecorder, HttpResponse
-from quorate.faults.proxy import Proxy
 from quorate.faults.request import Request
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
@@ -60,6 +64,10 @@ class Destination(NamedTuple):
     address: Address
 
 
+def _scenario_name(service: str) -> str:
+    return "eureka" if service == eureka.NAME else service
+
+
 def _require_own_address(member: MemberStatus, members: Sequence[MemberStatus], names: Names) -> None:
     """Raise UsageError if /etc/hosts could lead the clients of one server to the data of another."""
     listed = [name for name in member.names if name.lower() in names.in_hosts_file]
@@ -78,8 +86,14 @@ class LocalServers:
     """
 
     def __init__(
-        self, description: ClusterDescription, fake_port: int, clocks: LocalClocks | None, names: Names | None
+        self,
+        description: ClusterDescription,
+        fake_port: int,
+        clocks: LocalClocks | None,
+        names: Names | None,
+        free_ports: Iterator[int],
     ) -> None:
+        self._free_ports = free_ports
         self.fake_port = fake_port
         """The port of the user's own HTTP service, or 0."""
         self.http = HOST, 0
@@ -90,6 +104,15 @@ class LocalServers:
         self.variables: dict[str, str] = {}
         """The environment variables that lead directly to the servers."""
         self.kafka: KafkaStore | None = None
+        self._controller_port = 0
+        """The port of Kafka's controller, unless Kafka is upstream or comes from a compose file."""
+        self._follower: KafkaFollower | None = None
+        self.eureka: EurekaStore | None = None
+        self._sentinel: SentinelStore | None = None
+        self._urls: dict[str, list[str]] = {}
+        """The URLs of each service's members, with their logins."""
+        self._redis_stores: dict[str, RedisStore] = {}
+        """The stores of the Redis masters, by their present URLs."""
         self.pids: list[int] = []
         self.ports: dict[str, int] = {}
         """The ports of ``$WEB``, ``$HTTP_URL`` and similar variables, by the variable's name."""
@@ -113,21 +136,21 @@ class LocalServers:
             self._recorder.respond(route.method, route.path, HttpResponse(route.status, route.body.encode()))
         self.http = await self._recorder.start()
         await asyncio.to_thread(self._prepare, scenario)
+        if self._sentinel:
+            await self._sentinel.connect(self._urls["sentinel"], self._urls["redis"])
 
     def _prepare(self, scenario: Scenario) -> None:
         with closing(self._supervisor.connect()) as services:
             for name, partitions in scenario.topics.items():
                 with suppress(AlreadyExistsError):
                     services.get(KafkaService).create_topic(name, partitions)
-            for service in services.all():
-                if service.name in SERVICES:
-                    self.addresses[service.name] = list(service.addresses)
-                    self.pids += [member.pid for member in service if member.pid]
-            self.variables = cluster_variables(services, SERVICES)
-            for service in services.all():
-                if service.name in SERVICES:
-                    self._add_stores(services, service)
-            members = services.control.members()
+            searched = [service for service in services.all() if _scenario_name(service.name) in SERVICES]
+            self.variables = cluster_variables(services, [service.name for service in searched])
+            for service in searched:
+                self.addresses[_scenario_name(service.name)] = list(service.addresses)
+                self.pids += [member.pid for member in service if member.pid]
+                self._add_stores(services, service)
+            members = [each._replace(service=_scenario_name(each.service)) for each in services.control.members()]
         if self._names:
             self._add_private_addresses(members, self._names, scenario.service_ports)
         else:
@@ -196,7 +219,7 @@ class LocalServers:
 
     def _add_stores(self, services: ServiceSet, service: Service) -> None:
         """Add a store for each server that has data of its own. Raises UsageError if one cannot be compared."""
-        traits = SERVICES[service.name]
+        traits = SERVICES[_scenario_name(service.name)]
         is_sql, is_upstream = traits.is_sql, service.name in services.upstream
         members = services.control.members(service.name)
         leaders = [member for member in members if member.role in service.leader_roles] or members[:1]
@@ -205,25 +228,39 @@ class LocalServers:
                 f"{' and '.join(member.container for member in leaders)} are in different clusters of {service.name},"
                 " but the search can compare only one; leave the others out with --compose-skip"
             )
+        urls = {}
+        for member in [member for member in members if member.address]:
+            login = traits.store_login(services.credentials.get(member.address, {}), is_upstream=is_upstream)
+            scheme = "redis" if service.name == "sentinel" else service.name
+            urls[member.name] = url = server_url(scheme, member.address, login) if scheme in SCHEMES else ""
+            # A client of the sentinels may reach any of the Redis servers.
+            has_gateway = not is_upstream and (member in leaders or scheme == "redis")
+            if has_gateway and (gateway := traits.create_gateway(url)):
+                self.gateways[split_host_port(member.address)] = gateway
+        self._urls[service.name] = list(urls.values())
         for member in leaders:
             peers = SQL_SERVICES if is_sql else (service.name,)
             is_first = not any(each.service in peers for each in self._stores.servers)
             prefix = "" if is_first else (member.container or service.name) + ("." if is_sql else "/")
-            login = traits.store_login(services.credentials.get(member.address, {}), is_upstream=is_upstream)
-            url = server_url(service.name, member.address, login) if service.name in SCHEMES else ""
+            url = urls.get(member.name, "")
             store = traits.create_store(Server(url, self.variables, is_upstream))
-            if not is_upstream and (gateway := traits.create_gateway(url)):
-                self.gateways[split_host_port(member.address)] = gateway
             if isinstance(store, KafkaStore):
                 self.kafka = store
+                self._controller_port = 0 if member.container or is_upstream else member.ports["controller"]
+            elif isinstance(store, EurekaStore):
+                self.eureka = store
+            elif isinstance(store, SentinelStore):
+                self._sentinel = store
+            elif isinstance(store, RedisStore):
+                self._redis_stores[url] = store
             self._stores.servers.append(PlacedStore(service.name, store, prefix, is_upstream))
 
-    def variables_through(self, proxy: Proxy) -> dict[str, str]:
-        """Open a port of ``proxy`` for each server, and return the variables that lead to these ports."""
+    def variables_through(self, listen: Callable[[str, Address], Address]) -> dict[str, str]:
+        """Let ``listen`` open a port for each server of each service. Return the variables that lead to these ports."""
         routes = {}
         for service, addresses in self.addresses.items():
             for address in addresses:
-                routes[address] = join_host_port(*proxy.listen(service, [split_host_port(address)]))
+                routes[address] = join_host_port(*listen(service, split_host_port(address)))
         return rerouted(self.variables, routes)
 
     def observe(self, service: str, request: Request) -> None:
@@ -384,6 +421,62 @@ class LocalServers:
                     member.start()
                 self.pids = [member.pid for service in services.all() for member in service if member.pid]
 
+    def is_unknown_to(self, copies: Collection[str], now: float) -> bool:
+        """Return whether one of the copies has yet to learn from Eureka where another app is."""
+        return self.eureka is not None and self.eureka.is_unknown_to(copies, now)
+
+    def has_sentinel(self, addresses: Collection[Address]) -> bool:
+        return any(split_host_port(address) in addresses for address in self.addresses.get("sentinel", ()))
+
+    @property
+    def has_failed_over(self) -> bool:
+        return self._follower is not None or (self._sentinel is not None and self._sentinel.is_disturbed)
+
+    async def add_kafka_follower(self, topics: Collection[str]) -> bool:
+        """Give the topics a replica on a second broker, until ``fail_over_kafka``. Return False if none can join."""
+        if self.kafka is None or not self._controller_port:
+            return False
+        self._follower = KafkaFollower(self.kafka.client, topics)
+        await self._follower.join(next(self._free_ports), self._controller_port)
+        return True
+
+    async def fail_over_kafka(self, produce: Callable[[], Awaitable[None]]) -> None:
+        """Let the follower take over without the records that arrive during ``produce``."""
+        assert self._follower is not None
+        await self._follower.take_over(produce)
+        await self._remove_follower()
+
+    async def _remove_follower(self) -> None:
+        if self._follower:
+            await self._follower.leave()
+            self._follower = None
+
+    async def stall_redis_replicas(self) -> bool:
+        """Keep further writes from the replicas until ``fail_over_redis``. Return False if there can be no failover."""
+        if self._sentinel is None or not self._sentinel.master:
+            return False
+        await self._sentinel.stall_replicas()
+        return True
+
+    async def fail_over_redis(self) -> None:
+        await self._change_master(SentinelStore.fail_over)
+
+    async def fail_back(self) -> None:
+        """Undo a failover. No app may be running."""
+        await self._remove_follower()
+        if self.has_failed_over:
+            await self._change_master(SentinelStore.fail_back)
+
+    async def _change_master(self, change: Callable[[SentinelStore], Awaitable[None]]) -> None:
+        assert self._sentinel is not None
+        self._collect_messages()
+        store = self._redis_stores.pop(self._sentinel.master)
+        try:
+            await change(self._sentinel)
+        finally:
+            self._redis_stores[self._sentinel.master] = store
+            await store.follow(self._sentinel.master)
+
     async def expire(self, sessions: ClientSessions) -> None:
         """End the sessions and group memberships of a process, as their timeouts would."""
         if self.kafka:
@@ -421,6 +514,8 @@ class LocalServers:
 
     async def close(self) -> None:
         self._recorder.close()
+        if self._follower:
+            self._follower.close()
         try:
             for each in self._stores.servers:
                 await each.store.close()

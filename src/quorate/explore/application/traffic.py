@@ -389,6 +389,7 @@ class Traffic:
             in_request=call.in_request and not is_poll,
             in_session=bool(call.tap.sessions),
             digest=_digest(call.request),
+            may_be_lost=call.point.traits.may_lose(call.request, uses_sentinel=call.tap.uses_sentinel()),
         )
 
     def _label(self, call: Call) -> str:
@@ -483,6 +484,7 @@ class Tap(FaultPolicy):
         self.may_hold_lock = False
         """Whether the process has asked for a named lock of a SQL session since it last released one."""
         self.is_stopped = False
+        self.uses_sentinel: Callable[[], bool] = lambda: False
         self._is_web_app = is_web_app
         self._calls: dict[Exchange, Call] = {}
         self._held_commits: dict[Exchange, HoldCommit] = {}

@@ -28,6 +28,7 @@ from quorate.explore.network.isolation import Isolation
 from quorate.explore.network.networks import ANY_HOST, HOST, AllNetworks, Endpoint, Network
 from quorate.explore.scenario import App, Scenario
 from quorate.explore.services import SERVICES
+from quorate.explore.services.eureka import EurekaTap
 from quorate.explore.services.schema_cache import SchemaCache
 from quorate.explore.stacks.processes import with_hook
 from quorate.explore.stacks.project import SourceFiles
@@ -106,6 +107,8 @@ class Wiring:
         self._seen_sockets: dict[AppProcess, set[int]] = {}
         self._known_sockets: dict[AppProcess, set[int]] = {}
         self._shared_ports: set[tuple[int, Network]] = set()
+        self._ports = [{app: app.port or next(shared.ports) for app in self._web_apps} for _ in self.copies]
+        """The ports on which the first and the second copies listen."""
 
     async def connect(self) -> None:
         """Open the proxies, and prepare the environment of each process. Raises UsageError."""
@@ -128,7 +131,7 @@ class Wiring:
         urls = self._open_entrances(proxies, *sides)
         for index, (proxy, network) in enumerate(zip(proxies, for_actions, strict=True)):
             tap = Tap(self._traffic)
-            variables = self._server_variables(network, self._proxy(network, tap))
+            variables = self._server_variables(network, self._proxy(network, tap), tap)
             known = {**urls[index], "HTTP_URL": for_commands["HTTP_URL"]}
             ports = {variable: int(url.rpartition(":")[2]) for variable, url in known.items()}
             environment = self._environment(variables | for_commands | urls[index])
@@ -137,12 +140,14 @@ class Wiring:
                 self._open_fixed_port(app, network, index)
             await self._add_copies(index, for_apps[index], urls[index])
         servers.ports = dict(self.entrances[0].ports)
+        if servers.eureka and direct.is_private:
+            servers.eureka.watched_ports = {port for ports in self._ports for port in ports.values()}
 
         unwatched = servers.variables | for_commands | urls[0]
         self.direct = direct, self._environment(unwatched)
         if direct.is_private:
             self.direct_proxy = self._proxy(direct, FaultPolicy())
-            self._open_private_addresses(direct, self.direct_proxy, is_watched=False)
+            self._open_private_addresses(direct, partial(_listen_unwatched, self.direct_proxy))
         fake, endpoint = App(_FAKE, scenario.fake, True), Endpoint(direct, servers.fake_port)
         if direct.is_private and scenario.fake:
             relay = self.machine.listen(HOST, servers.fake_port, lambda: Forwarder([endpoint.attach]))
@@ -200,18 +205,21 @@ class Wiring:
         for app, network in networks.items():
             tap = Tap(self._traffic, app.name, ("second " if entrance else "") + app.name, is_web_app=app.is_web_app)
             proxy = self._proxy(network, tap)
-            variables = {**urls, **self._server_variables(network, proxy)}
+            variables = {**urls, **self._server_variables(network, proxy, tap)}
+            tap.uses_sentinel = partial(self._servers.has_sentinel, proxy.reached)
             for port in _MAIL_PORTS if network.is_private else ():
                 await self._serve_mail(tap, network, ANY_HOST, port)
             for server, address in internal.items():
-                if server != app and server.port not in (0, app.port) and network.is_private:
-                    with suppress(OSError):  # An earlier app has the same port.
-                        proxy.listen("http", [address], server.port, ANY_HOST)
+                # A registry may name the port of either copy, also of one that has stopped.
+                for port in {ports[server] for ports in self._ports} if server != app and network.is_private else ():
+                    if port != app.port:
+                        with suppress(OSError):  # An earlier app has the same port.
+                            proxy.listen("http", [address], port, ANY_HOST)
             variables |= await self._outgoing_variables(tap, network, proxy)
             for server, address in internal.items():
                 if server != app:
                     variables[server.variable] = _url(proxy.listen("http", [address]))
-            endpoint = Endpoint(network, app.port or (next(self._shared.ports) if app.is_web_app else 0))
+            endpoint = Endpoint(network, self._ports[entrance].get(app, 0))
             environment = cache(partial(self._app_environment, variables, app.name))
             jar = self._shared.jars.get(app.name)
             process = AppProcess(app, endpoint, environment, self._scenario.folder, self._shared.clock, jar)
@@ -263,18 +271,24 @@ class Wiring:
 
     # ---- The servers
 
-    def _server_variables(self, network: Network, proxy: Proxy) -> dict[str, str]:
+    def _server_variables(self, network: Network, proxy: Proxy, tap: Tap) -> dict[str, str]:
         """Open the ports of a process's proxy, and return the variables that lead to them."""
+
+        def listen(protocol: str, server: Address, port: int = 0, host: str = HOST) -> Address:
+            if protocol == "eureka" and self._servers.eureka:
+                policy = EurekaTap(self._servers.eureka, tap.app, tap.name, lambda: self._traffic.clock.now)
+                return self._proxy(network, policy).listen("http", [server], port, host)
+            # A private network already has the addresses that the sentinels announce.
+            return proxy.listen("" if protocol == "sentinel" and network.is_private else protocol, [server], port, host)
+
         if not network.is_private:
-            return self._servers.variables_through(proxy)
-        self._open_private_addresses(network, proxy, is_watched=True)
+            return self._servers.variables_through(listen)
+        self._open_private_addresses(network, listen)
         return self._servers.variables
 
-    def _open_private_addresses(self, network: Network, proxy: Proxy, *, is_watched: bool) -> None:
+    def _open_private_addresses(self, network: Network, listen: Callable[[str, Address, int, str], object]) -> None:
         for (host, port), server in self._servers.private_addresses.items():
-            # Kafka's proxy must run in any case, because it replaces the addresses that the brokers announce.
-            protocol = server.protocol if is_watched or server.protocol == "kafka" else ""
-            proxy.listen(protocol, [server.address], port, host)
+            listen(server.protocol, server.address, port, host)
         assert self._shared.isolation
         names, patterns = self._shared.isolation.names, self._scenario.outside
         accept = partial(outside.OutsideForwarder, network, names, patterns)
@@ -341,6 +355,11 @@ class Wiring:
         if self._clocks is None:
             return environment
         return self._clocks.for_app(app, environment) if app else self._clocks.for_commands(environment)
+
+
+def _listen_unwatched(proxy: Proxy, protocol: str, server: Address, port: int, host: str) -> None:
+    # Kafka's proxy must run in any case, because it replaces the addresses that the brokers announce.
+    proxy.listen(protocol if protocol == "kafka" else "", [server], port, host)
 
 
 def inherited_variables() -> dict[str, str]:

@@ -110,6 +110,8 @@ class Step(NamedTuple):
     """For a SQL request, a checksum of its result."""
     is_heartbeat: bool = False
     """Whether the idle app repeats this write, so that it is no part of the task."""
+    may_be_lost: bool = False
+    """Whether a failover can lose the write after its acknowledgement."""
 
     @property
     def reads_rows(self) -> bool:

@@ -206,6 +206,25 @@ ADVICE: Final = {
         "a-commit-taken-for-a-failure",
     ),
     Anomaly.FAILED_CHECK: Advice(""),
+    Anomaly.OLD_MASTER: Advice(
+        "Use a client that asks the sentinels for the master whenever it reconnects, and keep no address. Load a "
+        "script again after NOSCRIPT.",
+        "a-write-that-a-redis-failover-takes-back",
+        lesson="sentinel",
+    ),
+    Anomaly.LOST_REDIS_WRITE: Advice(
+        "Let the database enforce the rule, with a unique key or a conditional UPDATE. Or send WAIT after the write, "
+        "on the same connection, and fail unless every replica has confirmed it.",
+        "a-write-that-a-redis-failover-takes-back",
+        assumption="the Redis master never fails before its replicas have a write to {subject}",
+        lesson="sentinel",
+    ),
+    Anomaly.LOST_RECORD: Advice(
+        "Produce with acks=all, and give the topic three replicas and min.insync.replicas=2.",
+        "a-record-that-only-the-leader-has",
+        assumption="no leader of {subject} ever fails before its followers have a record",
+        lesson="kafka",
+    ),
     Anomaly.EXPIRED_LEASE: Advice(
         "A longer lease or a renewal does not prevent this, because a paused process renews nothing. Let the write "
         "itself check what was read, or the lease's owner (UPDATE ... WHERE), and test how many rows it has changed.",

@@ -21,12 +21,15 @@ from quorate.explore.services import SQL_SERVICES
 from quorate.explore.stacks.frames import Framework
 
 _LITERALS: Final = ("true", "false", "null")
+_FAILOVERS: Final = (Anomaly.LOST_REDIS_WRITE, Anomaly.LOST_RECORD)
 
 
 def explain(outcome: ExperimentOutcome, fault_free: FaultFree) -> ExperimentOutcome:
     """Return a wrong outcome with its cause, and with the roles of its events."""
     graph = Graph(outcome, fault_free) if outcome.race else _Failure(outcome, fault_free)
     anomaly, explanation = graph.explain() if isinstance(graph, _Failure) else explain_race(graph)
+    if outcome.assumption and outcome.assumption.anomaly in _FAILOVERS and (write := graph.fault):
+        anomaly, explanation = outcome.assumption.anomaly, Explanation([(write, Role.LOST)], write.point, "failover")
     events = list(outcome.events)
     marks = [(access, role) for access, role in explanation.marks if access]
     for index, (access, role) in reversed(list(enumerate(marks))):

@@ -34,10 +34,13 @@ class Anomaly(Enum):
     EMPTY_SUCCESS = "ignored error: a write fails, but its request gets an empty response that means success"
     LOST_WORK = "lost work: accepted work is not done"
     STALL = "stalled app: after one error, a process lives on, but does no further work"
+    OLD_MASTER = "stalled app: after a Redis failover, the requests do not work again"
     PARTIAL_WRITE = "partial write: a failed action is left half done"
     WRONG_RECOVERY = "wrong recovery: the handling of a failure leaves wrong data"
     FAILED_CHECK = "a check fails"
 
+    LOST_REDIS_WRITE = "lost write: a Redis failover takes back an acknowledged write"
+    LOST_RECORD = "lost record: a Kafka failover takes back an acknowledged record"
     EXPIRED_LEASE = "expired lease: a process pauses, and then writes although another one has taken over"
 
 

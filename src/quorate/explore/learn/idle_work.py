@@ -36,6 +36,7 @@ async def start(deployment: Deployment) -> None:
     await deployment.start(*deployment.first_copies.values())
     await deployment.wait_until_idle(waits.QUIET_MIN)
     deployment.moves_running_clocks = all(map(deployment.application.has_live_clock, deployment.running))
+    await deployment.wait_for_discovery()
 
 
 async def learn(deployment: Deployment) -> Profile:

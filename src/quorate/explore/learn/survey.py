@@ -173,7 +173,7 @@ def require_traffic(runners: Sequence[Runner]) -> None:
     reached = {service for services in used.values() for service in services} & set(scenario.services)
     # In a private network, an app cannot use another server instead. But it may use SQLite in place of a SQL server.
     may_be_unused = bool(reached) and runners[0].deployment.application.has_private_networks
-    for service in scenario.services:
+    for service in [name for name in scenario.services if not SERVICES[name].is_directory]:
         if service not in reached and (SERVICES[service].is_sql or not may_be_unused):
             problem = (
                 f"no app sent a request to {service} through the search's proxy. Under [env], set the variable that "

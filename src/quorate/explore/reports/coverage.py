@@ -122,9 +122,13 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
             )
             yield tr("Races between two copies of {app}, because {reason}.", app=app.name, reason=reason)
     for service in sorted(set(scenario.services) - {step.point.service for step in steps}):
-        yield tr(
-            "Faults and races in {service}, because the requests that were searched have not used it.", service=service
-        )
+        if SERVICES[service].is_directory:
+            yield tr("Faults in the requests to {service}.", service=service)
+        else:
+            yield tr(
+                "Faults and races in {service}, because the requests that were searched have not used it.",
+                service=service,
+            )
     if runner.deployment.application.has_private_networks:
         yield tr("Calls to servers that the scenario does not name. They were refused, unless outside lists them.")
     for point in sorted({str(step.point) for step in steps if step.occurrence > OCCURRENCES}):

@@ -43,6 +43,8 @@ class ExperimentKind(ABC):
     is_race: ClassVar[bool] = False
     """Whether the experiment only pauses a request, without making anything fail."""
     expires_session: ClassVar[bool] = False
+    fails_over: ClassVar[bool] = False
+    """Whether another server takes over, which the application must then find."""
 
     @classmethod
     @abstractmethod
@@ -55,6 +57,10 @@ class ExperimentKind(ABC):
         Once one of them has passed without a failed action, the others are skipped.
         """
         return None
+
+    async def prepare(self, experiment: "Experiment", run: Run) -> Target:
+        """Act before the last task begins, and return the fault to inject into it."""
+        return experiment.target
 
     async def perform(self, experiment: "Experiment", run: Run) -> str | None:
         """Act once the fault is injected. If the run will prove nothing, return the reason."""

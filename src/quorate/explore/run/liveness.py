@@ -28,12 +28,13 @@ _BACKOFF_STEPS: Final = (waits.TIMER_STEP,) * round(waits.SLOW_TIMER / waits.TIM
 
 
 def applies_to(experiment: Experiment, runner: Runner) -> bool:
-    """Return whether the experiment makes a request fail in an application with background work.
+    """Return whether the experiment makes a request fail in an application with background work, or moves a server.
 
     The other faults end with new processes, and so does the work of a timer, which needs a later clock.
     """
     is_timer = isinstance(experiment.schedule[-1], Later)
-    return experiment.kind.injection.failure is not None and not is_timer and not runner.case.is_synchronous
+    may_end_worker = experiment.kind.injection.failure is not None and not runner.case.is_synchronous
+    return (may_end_worker or experiment.kind.fails_over) and not is_timer
 
 
 async def find_stall(
@@ -44,7 +45,7 @@ async def find_stall(
     # A pool may hand out the broken connection again, and a circuit breaker may stay open for a minute.
     for delay in 0.0, runner.deployment.timer_wait, waits.SLOW_TIMER:
         await runner.deployment.wait_at_most(delay)
-        run = await runner.begin()
+        run = await runner.begin(keeps_failover=True)
         caller = await run.act(action)
         if not caller.failure:
             await _wait_for_work(runner, action)
@@ -63,7 +64,7 @@ async def find_stall(
         verdict=Verdict.WRONG,
         actions=[caller.result],
         difference=difference,
-        cause=_cause(outcome.app),
+        cause=_cause(Anomaly.OLD_MASTER if experiment.kind.fails_over else Anomaly.STALL, outcome.app),
         events=[*_with_blamed_fault(events), repetition, *run.trace.events],
         recovery=tr("The search did not restart the apps, because nothing restarts a live process in production."),
     )
@@ -88,9 +89,9 @@ async def _wait_for_work(runner: Runner, action: str) -> None:
     await deployment.wait_until_idle(run.quiet)
 
 
-def _cause(app: str) -> Cause:
+def _cause(anomaly: Anomaly, app: str) -> Cause:
     """Return one cause for all statements of an app, because the fix is one handler around its loop."""
-    return Cause(Anomaly.STALL, app, hashlib.sha256(f"stall {app}".encode()).hexdigest()[:6])
+    return Cause(anomaly, app, hashlib.sha256(f"{anomaly.name.lower()} {app}".encode()).hexdigest()[:6])
 
 
 def _with_blamed_fault(events: Sequence[Event]) -> list[Event]:

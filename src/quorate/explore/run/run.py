@@ -256,7 +256,7 @@ class Run:
     def resume(self) -> None:
         """Let the paused request continue."""
         events = self.trace.events
-        events += [replace(event, fault="resumed") for event in events if event.fault]
+        events += [replace(event, fault="resumed") for event in events if event.fault][-1:]
         self.traffic.release()
 
     async def terminate(self, copies: Sequence[Copy]) -> None:

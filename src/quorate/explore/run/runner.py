@@ -147,14 +147,17 @@ class Runner:
         self.deployment.needs_new_processes |= self.is_disturbed
         return self.is_disturbed
 
-    async def begin(self, second_copies: Collection[str] = ()) -> Run:
+    async def begin(self, second_copies: Collection[str] = (), *, keeps_failover: bool = False) -> Run:
         """Restore the seed and begin a run. The second copies of the apps in ``second_copies`` are started first."""
         deployment = self.deployment
+        if self.servers.has_failed_over and not keeps_failover:
+            self.replace_processes()
         if deployment.has_been_ahead and deployment.application.has_scratch_changed:
             self.replace_processes()
         self._traffic.begin_run()
         if deployment.needs_new_processes:
             await deployment.stop(*deployment.running, *deployment.second_copies.values())
+            await self.servers.fail_back()
             await self._restore(spared_tables=())
             await deployment.forget_later_clock()
             for copy in deployment.first_copies.values():
@@ -179,6 +182,7 @@ class Runner:
                 # A start may create a row that the action creates otherwise, such as a lock's. That changes its steps.
                 with suppress(StoreBusyError):
                     await self._restore(self.profile.spared_tables)
+        await deployment.wait_for_discovery()
         await self.servers.forget_messages()
         self._traffic.unprompted.clear()
         self.latest_run, self._began_at = Run(deployment, self.case), self._unix_time
@@ -349,8 +353,8 @@ class Runner:
         results = [(await run.act(str(action))).result for action in earlier]
         if experiment.step.is_heartbeat:
             results.append((await run.act(str(task))).result)
-        self._traffic.begin_task(experiment.target)
         run.may_imitate = may_imitate
+        self._traffic.begin_task(await experiment.kind.prepare(experiment, run))
         had_fault, self.has_had_fault = self.has_had_fault, self.has_had_fault or not experiment.kind.is_race
         with closing(run):
             if isinstance(task, Later):

@@ -5,11 +5,13 @@ from typing import Final
 
 from quorate.explore.common.footprints import Catalog, Footprint, named_footprint, sql_footprint
 from quorate.explore.services.consul import Consul
+from quorate.explore.services.eureka import Eureka
 from quorate.explore.services.kafka import Kafka
 from quorate.explore.services.messages import Outgoing
 from quorate.explore.services.mysql import MySql
 from quorate.explore.services.postgres import Postgres
 from quorate.explore.services.redis import Redis
+from quorate.explore.services.sentinel import Sentinel
 from quorate.explore.services.traits import ServiceTraits
 from quorate.explore.services.zookeeper import ZooKeeper
 from quorate.faults.protocols.sql_request import SqlRequest
@@ -20,8 +22,10 @@ SERVICES: Final[Mapping[str, ServiceTraits]] = {
     "mysql": MySql(),
     "kafka": Kafka(),
     "redis": Redis(),
+    "sentinel": Sentinel(),
     "zookeeper": ZooKeeper(),
     "consul": Consul(),
+    "eureka": Eureka(),
 }
 """The services that a scenario can name, and whose data the search compares."""
 SQL_SERVICES: Final = tuple(name for name, traits in SERVICES.items() if traits.is_sql)

@@ -9,6 +9,7 @@ from quorate.explore.common.data import DataEntry, EntryKind
 from quorate.explore.common.footprints import EVERYTHING
 from quorate.explore.services.store import Store, StoreError
 from quorate.explore.services.traits import Server, ServiceTraits
+from quorate.faults.protocols.kafka import KafkaRequest
 from quorate.faults.request import Request, RequestOutcome
 
 _WRITES: Final = ("Produce", "EndTxn")
@@ -35,6 +36,9 @@ class Kafka(ServiceTraits):
 
     def is_repeated_by_client(self, outcome: RequestOutcome) -> bool:
         return True
+
+    def may_lose(self, request: Request, *, uses_sentinel: bool) -> bool:
+        return isinstance(request, KafkaRequest) and request.fields.get("acks") in (0, 1)
 
     def touched_names(self, request: Request) -> list[str]:
         return list(request.names.get("topic", [EVERYTHING])) if request.operation in _WRITES else []

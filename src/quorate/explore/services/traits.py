@@ -46,6 +46,8 @@ class ServiceTraits:
     is_sql = False
     can_rewind = False
     """Whether restoring saved data undoes every trace of a client's requests."""
+    is_directory = False
+    """Whether the servers only tell their clients where others are. Their requests are no steps, and get no faults."""
     allows_several_clusters = False
     """Whether the search can compare several independent servers, each with its own store."""
 
@@ -83,6 +85,10 @@ class ServiceTraits:
 
     def is_repeated_by_client(self, outcome: RequestOutcome) -> bool:
         """Return whether the client library repeats a request that had no effect. Such a request is not a step."""
+        return False
+
+    def may_lose(self, request: Request, *, uses_sentinel: bool) -> bool:
+        """Return whether a failover can lose a write that the server has acknowledged."""
         return False
 
     def stable_operation(self, operation: str) -> str:

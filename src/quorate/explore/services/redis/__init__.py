@@ -24,7 +24,7 @@ class Redis(ServiceTraits):
 
     usual_port = 6379
     variable = "REDIS_URL"
-    address_variables = "REDIS_HOSTS|REDIS_SENTINEL_HOSTS"
+    address_variables = "REDIS_HOSTS"
     url_schemes = "rediss?|valkeys?|sentinel"
     can_rewind = True
     allows_several_clusters = True
@@ -39,6 +39,9 @@ class Redis(ServiceTraits):
 
     def is_repeated_by_client(self, outcome: RequestOutcome) -> bool:
         return outcome.error == "NOSCRIPT"
+
+    def may_lose(self, request: Request, *, uses_sentinel: bool) -> bool:
+        return uses_sentinel and request.write and not request.operation.endswith("PUBLISH")
 
     def stable_operation(self, operation: str) -> str:
         # A client sends a script's text once per connection or server, and then its hash. Both are the same step.

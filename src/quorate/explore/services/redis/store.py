@@ -36,6 +36,21 @@ class RedisStore(Store):
     """One server, given as ``host:port`` or as a URL."""
 
     def __init__(self, address: str) -> None:
+        self._connect(address)
+        self._large = LargeTables()
+        self._is_measured = False
+        self._seen_databases: set[int] = set()
+        self._settings: Mapping[str, object] = {}
+        """The reply to each command of ``_SETTINGS`` at the latest ``take_baselines``."""
+        self._used_settings: set[str] = set()
+        self._gaps: dict[str, str] = {}
+
+    async def follow(self, master: str) -> None:
+        """Use the server that a failover has made the master."""
+        await self.close()
+        self._connect(master)
+
+    def _connect(self, address: str) -> None:
         url = urlsplit(address if "://" in address else f"redis://{address}")
         host = url.netloc.rpartition("@")[2]
         self._address = host if url.port else f"{host}:6379"
@@ -44,13 +59,6 @@ class RedisStore(Store):
         login = [("AUTH", user or "default", password)] if password else []
         self._written = WrittenKeys(self._address, login)
         self._scripts = ScriptMonitor(self._address, login)
-        self._large = LargeTables()
-        self._is_measured = False
-        self._seen_databases: set[int] = set()
-        self._settings: Mapping[str, object] = {}
-        """The reply to each command of ``_SETTINGS`` at the latest ``take_baselines``."""
-        self._used_settings: set[str] = set()
-        self._gaps: dict[str, str] = {}
 
     def observe(self, request: Request) -> None:
         if not isinstance(request, RedisRequest):
