@@ -48,7 +48,7 @@ class RedisFailover(ExperimentKind):
         trace.target = Target(self.paused, PAUSE, at_response=False) if self.paused and has_replicas else None
         run.traffic.release()
         if not has_replicas:
-            return "the sentinels do not monitor exactly one master with a replica"
+            return "a failover needs Redis 6.2 with CONFIG, and sentinels that monitor one master with a replica"
         # The limit is for a task that waits for the replicas until the master has failed.
         await deployment.wait_at_most(
             waits.RESPONSE_WAIT,

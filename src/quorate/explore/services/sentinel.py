@@ -60,22 +60,25 @@ class SentinelStore(Store):
 
     async def connect(self, sentinels: Sequence[str], servers: Sequence[str]) -> None:
         self._sentinels = sentinels
+        with suppress(InspectionError):  # A compose file may forbid a command. A failover is then reported as untested.
+            await self._take_control(sentinels, servers)
+
+    async def _take_control(self, sentinels: Sequence[str], servers: Sequence[str]) -> None:
         for url in sentinels:
             await _execute(url, ("SENTINEL", "DEBUG", "TILT-TRIGGER", _NEVER_IN_MILLISECONDS, "TILT-PERIOD", "1"))
             for master in await _client(url).masters():
                 await _execute(url, ("SENTINEL", "SET", master.name, "down-after-milliseconds", _NEVER_IN_MILLISECONDS))
         for url in servers:
-            await _execute(
-                url, ("CONFIG", "SET", "repl-timeout", _NEVER), ("CONFIG", "SET", "repl-diskless-sync-delay", "0")
-            )
+            await _execute(url, ("CONFIG", "SET", "repl-timeout", _NEVER), ("CLIENT", "UNPAUSE"))
+            await _execute(url, ("CONFIG", "SET", "repl-diskless-sync-delay", "0"))
         states = {url: await _replication(url) for url in servers}
         masters = [url for url, state in states.items() if state["connected_slaves"] != "0"]
         monitored = await _client(sentinels[0]).masters()
         if len(masters) == len(monitored) == 1:
+            await _execute(masters[0], ("CONFIG", "SET", "replica-priority", "1"))  # It wins the failover back.
             self.master = self._first_master = masters[0]
             self._name = monitored[0].name
             self._servers = [url for url, state in states.items() if url == self.master or state["role"] == "slave"]
-            await _execute(self.master, ("CONFIG", "SET", "replica-priority", "1"))  # It wins the failover back.
 
     @property
     def gaps(self) -> Mapping[str, str]:
@@ -124,9 +127,8 @@ class SentinelStore(Store):
 
         async def has_ended() -> bool:
             views = [(await _client(url).group(self._name)).master for url in self._sentinels]
-            return len({old_address, *(view.address for view in views)}) == 2 and all(
-                view.address != old_address and "failover_in_progress" not in view.flags for view in views
-            )
+            named, is_busy = {view.address for view in views}, "failover_in_progress" in views[0].flags
+            return len(named) == 1 and old_address not in named and not is_busy
 
         await _until(has_begun, "the sentinels did not begin a failover")
         await _until(has_ended, "the sentinels did not finish a failover")
