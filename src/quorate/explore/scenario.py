@@ -53,7 +53,7 @@ services = ["postgres"]
 schema = "python manage.py migrate"  # runs before the apps start
 traffic = "pytest tests/api"  # any command that sends HTTP requests to $WEB; or pass --record, and use a browser
 # openapi = "/openapi.json"  # generate requests from this file, or from this path of the web app
-# login = "curl -fsS $WEB/login -d user=admin -d password=example"  # prints the token for those requests
+# login = "curl -fsS $WEB/login -d user=admin -d password=example"  # prints a token; a list has several users
 # har = "session.har"  # repeat the requests that a browser has exported
 # skip = ["POST /login", "* /admin/*"]  # the recorded requests that are not searched
 # setup = "curl -fsS -XPOST $WEB/orders"  # runs after that; each run starts from its data
@@ -142,7 +142,8 @@ class Scenario:
     traffic: str
     openapi: str
     """The file of an OpenAPI document, or its path on the first web app."""
-    login: str
+    logins: Sequence[str]
+    """The commands that log in for the generated requests."""
     har: str
     har_base: str
     """The URL in the HAR file that stands for the first web app, or an empty string."""
@@ -218,7 +219,7 @@ class _Table:
 
     def texts(self, key: str) -> list[str]:
         value = self.values.get(key, [])
-        if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
+        if not isinstance(value, list) or not all(isinstance(item, str) and "\0" not in item for item in value):
             raise self.error(key, "a list of strings")
         return list(dict.fromkeys(value))
 
@@ -296,8 +297,9 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
     if not has_traffic and not actions:
         expected = "a command that sends requests to $WEB; or else openapi, har, [actions] or the option --record"
         raise top.error("traffic", expected)
+    logins = top.texts("login") if isinstance(top.values.get("login"), list) else [top.text("login")]
     for key, needed in ("login", "openapi"), ("har_base", "har"):
-        if top.text(key, "a string") and not top.text(needed):
+        if top.values.get(key) and not top.text(needed):
             raise top.error(needed, f"a value, because {key} has no effect without it")
     if has_traffic and not any(app.is_web_app for app in apps):
         raise top.error(
@@ -321,9 +323,9 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
         actions=actions,
         traffic=top.text("traffic"),
         openapi=top.text("openapi"),
-        login=top.text("login"),
+        logins=[command for command in logins if command],
         har=top.text("har"),
-        har_base=top.text("har_base"),
+        har_base=top.text("har_base", "a string"),
         budget=top.text("budget", 'a duration such as "10m"'),
         skip=_requests(top, "skip", (), has_traffic=has_traffic),
         retry=_requests(top, "retry", actions, has_traffic=has_traffic),

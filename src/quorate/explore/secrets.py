@@ -89,7 +89,7 @@ class Secrets:
             scenario.setup,
             scenario.check,
             scenario.traffic,
-            scenario.login,
+            *scenario.logins,
             *scenario.actions.values(),
         ]
         secrets.learn_fields({"commands": "\n".join([*commands, *(app.command for app in scenario.apps)])})

@@ -1,11 +1,12 @@
 """Reading the routes of an OpenAPI document."""
 
+import re
 from pathlib import Path
 
 import pytest
 
 from quorate.errors import UsageError
-from quorate.explore.requests import openapi
+from quorate.explore.requests.generation import openapi
 
 pytestmark = pytest.mark.slow
 
@@ -47,6 +48,17 @@ def test_a_path_that_cannot_be_read_is_named(tmp_path: Path, item: str) -> None:
 def test_the_header_of_a_key_is_read(tmp_path: Path) -> None:
     schemes = "components: {securitySchemes: {key: {type: apiKey, in: header, name: x-token}}}"
     assert read(tmp_path, f"{schemes}\npaths: {{/a: {{put: {{}}}}}}").token_headers == ["x-token"]
+
+
+def test_a_body_that_contains_itself_gets_fields_and_a_text_for_its_pattern(tmp_path: Path) -> None:
+    node = "{$ref: '#/components/schemas/Node'}"
+    fields = f"id: {{readOnly: true}}, code: {{type: string, pattern: '^X[0-9]{{3}}$'}}, next: {node}"
+    schemas = f"components: {{schemas: {{Node: {{allOf: [{{required: [code]}}, {{properties: {{{fields}}}}}]}}}}}}"
+    body = f"requestBody: {{content: {{application/json: {{schema: {node}}}}}}}"
+    [operation] = read(tmp_path, f"{schemas}\npaths: {{/a: {{put: {{{body}}}}}}}").operations
+    code, following = operation.fields
+    assert (code.is_required, following.is_required, following.type) == (True, False, "object")
+    assert re.fullmatch("X[0-9]{3}", code.examples[0])
 
 
 @pytest.mark.parametrize(

@@ -73,6 +73,13 @@ traffic = "python -m pytest"
 apps.web = "python -m flask --app shop run --port $PORT"
 """,
 }
+SHOP = f"""{QUICK}
+services = ["postgres"]
+schema = "python shop_api.py"
+openapi = "/openapi.json"
+login = ["curl -s $WEB/tickets/customer", "curl -s $WEB/tickets/admin"]
+apps.web = "python -m uvicorn shop_api:app --port $PORT"
+"""
 DJANGO_PROJECT = {
     "requirements.txt": "django\npsycopg\npytest-django\n",
     "manage.py": """
@@ -153,15 +160,23 @@ def test_tests_may_drop_their_tables(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.usefixtures("namespaces")
-def test_generated_requests_avoid_the_route_that_ends_the_login(tmp_path: Path) -> None:
+def test_generated_requests_use_the_ids_in_responses_and_survive_a_logout(tmp_path: Path) -> None:
     login = "from urllib.request import urlopen; print(urlopen('$WEB/login?password=example', b'').read().decode())"
     scenario = api_scenario(tmp_path, f"openapi = '/openapi.json'\nlogin = '''python -c \"{login}\"'''")
     output = " ".join(explore(scenario, 1, "--jobs=1").split())
     assert LOST_LIKE in output
-    assert "Routes that have ended the login: POST /leave." in output
-    assert "2 of the 4 writing routes have succeeded" in output
-    assert "POST /login (400)" in output
+    assert "3 of the 4 writing routes have succeeded" in output
+    assert 'POST /login: status 400 {"detail": "Bad Request"}' in output
     assert not (tmp_path / "settings.txt").exists()
+
+
+@pytest.mark.skipif(bool(why_no_postgres()), reason="needs PostgreSQL")
+def test_generated_requests_lead_an_order_through_a_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", path_with_postgres())
+    shutil.copy(ROOT / "tests/explore/support/shop_api.py", tmp_path)
+    output = " ".join(explore(write_project(tmp_path, {"explore.toml": SHOP}), 0, "--init", "--yes").split())
+    assert "6 of the 7 writing routes have succeeded" in output
+    assert 'POST /shop/coupons: status 200 {"outcome": 500, "reason": "the campaign is over"}' in output
 
 
 def test_a_har_file_gets_the_new_token_and_id(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from quorate.cluster.compose.text import Interpolation, Override, parse_yaml
 from quorate.explore.init import go, node, python, spring
 from quorate.explore.init.draft import Draft, quoted
 from quorate.explore.init.project import Project, is_test
-from quorate.explore.requests import openapi
+from quorate.explore.requests.generation import openapi
 
 _ECOSYSTEMS: Final = (spring, python, go, node)
 """Node.js is last, because the other projects often have a package.json for their pages."""

@@ -16,7 +16,7 @@ from quorate.explore.application.launcher import Launcher
 from quorate.explore.application.servers import LocalServers
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.learn import idle_work
-from quorate.explore.requests import openapi
+from quorate.explore.requests.generation import openapi
 from quorate.explore.requests.recorder import Recorder
 from quorate.explore.requests.senders import record_sources
 from quorate.explore.run.case import Case

@@ -14,13 +14,12 @@ This package uses these terms, in addition to those of ``quorate.explore``:
 The modules are:
 
 - ``recorder`` passes one request at a time to the application, and saves the data before each.
-- ``kinds`` groups the requests into kinds.
+- ``changes`` finds what a request has changed, and ``kinds`` groups the requests into kinds.
 - ``references`` finds the rows that a request names, and ``pairs`` points a guest at the rows of a host.
 - ``archive`` saves the recording in a file, for later replays.
 - ``senders`` runs the scenario's sources while they are recorded.
 - ``plugins`` redirects the test clients of pytest suites.
-- ``openapi`` lets Schemathesis generate requests, ``login`` keeps them logged in, and ``known_ids`` points them at
-  existing entries.
-- ``har`` repeats a session that a browser has exported.
+- ``generation`` fills requests for an OpenAPI document from the application's data.
+- ``har`` repeats a session that a browser has exported, and ``forms`` encodes the bodies of forms.
 - ``evidence`` shows responses in error messages.
 """

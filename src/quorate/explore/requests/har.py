@@ -15,11 +15,12 @@ from contextlib import closing, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlsplit
 
 from quorate.errors import UsageError
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.common.footprints import stable_name
+from quorate.explore.requests.forms import encoded_form
 from quorate.explore.requests.references import ID_NAME, Slot, slots, substitute
 from quorate.faults.protocols.http import SAFE_METHODS
 
@@ -28,7 +29,6 @@ _NOT_REPEATED: Final = re.compile(
 )
 _STATIC_TYPES: Final = ("script", "stylesheet", "image", "font", "media", "websocket", "eventsource")
 _TOKEN: Final = re.compile(r"(?=[\w.+/-]*(?:\d|[A-Z]))[\w.+/-]{16,}={0,2}")
-_BOUNDARY: Final = "quorate-form-boundary"
 _CANDIDATES_MAX: Final = 32
 _CONTEXT: Final = 24
 """The number of characters before a token that identify its place in a page."""
@@ -144,21 +144,7 @@ def _body(form: Mapping[str, Any], content_type: str) -> tuple[str, bytes]:
     """Return the type and the body of a request. A file has either its text or its fields (HAR 1.2, "postData")."""
     if form.get("text") or not form.get("params"):
         return content_type, _content(form)
-    if not content_type.lower().startswith("multipart/"):
-        return content_type or "application/x-www-form-urlencoded", urlencode(_pairs(form["params"])).encode()
-    body = "".join(f"--{_BOUNDARY}\r\n{_form_part(field)}\r\n" for field in form["params"]) + f"--{_BOUNDARY}--\r\n"
-    return f"{content_type.partition(';')[0]}; boundary={_BOUNDARY}", body.encode()
-
-
-def _form_part(field: Mapping[str, str]) -> str:
-    """Return a part of a multipart form. Its names are escaped as the HTML standard says."""
-    escapes = str.maketrans({'"': "%22", "\r": "%0D", "\n": "%0A"})
-    head = f'Content-Disposition: form-data; name="{field["name"].translate(escapes)}"'
-    if field.get("fileName"):
-        head += f'; filename="{field["fileName"].translate(escapes)}"'
-    if field.get("contentType"):
-        head += f"\r\nContent-Type: {field['contentType']}"
-    return f"{head}\r\n\r\n{field.get('value', '')}"
+    return encoded_form(content_type, form["params"])
 
 
 class Replacements:

@@ -17,10 +17,10 @@ from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.application.workload import Point, Step
 from quorate.explore.common import waits
-from quorate.explore.common.data import DataEntry, EntryKind, differing_fields
+from quorate.explore.common.data import DataEntry, EntryKind
 from quorate.explore.common.footprints import KEYS, Footprint, stable_name, union
 from quorate.explore.common.language import tr
-from quorate.explore.judge.noise import without_times
+from quorate.explore.requests.changes import ADDED, REMOVED, Identity, identity_of, matched, resource_of, table_name
 from quorate.explore.requests.recorder import RecordedRequest
 from quorate.explore.requests.references import Column, Reference, columns_of, links_of, references, slots, substitute
 from quorate.faults.protocols.http import SAFE_METHODS
@@ -30,10 +30,6 @@ _SUSPECTS_MAX: Final = 4
 _TARGETS_MAX: Final = 4
 _ROUTES_MIN: Final = 3
 """The number of routes that must send a statement before it can count as ambient, even in a small recording."""
-_ADDED: Final = "+"
-_REMOVED: Final = "-"
-
-_Identity = tuple[str | None, ...]
 
 
 class Sample(NamedTuple):
@@ -121,22 +117,12 @@ class _Analysis:
 
     @cached_property
     def changes(self) -> dict[Column, bool]:
-        """Maps each changed column to whether anything but a timestamp has changed in it.
-
-        An added or removed entry appears as a column named ``+`` or ``-``.
-        """
-        originals = {_identity(entry): entry for entry in self.old}
+        """Maps each changed column to whether anything but a timestamp has changed in it."""
         changes: dict[Column, bool] = {}
-        for entry in self.new:
-            original = originals.pop(_identity(entry), None)
-            if original is None:
-                changes[Column(_resource(entry), _ADDED)] = True
-                continue
-            for name in differing_fields(entry, original):
-                versions = {without_times(version.fields.get(name, "")) for version in (entry, original)}
-                column = Column(_resource(entry), stable_name(name) if "." in name else name)
-                changes[column] = changes.get(column, False) or len(versions) > 1
-        return changes | {Column(_resource(entry), _REMOVED): True for entry in originals.values()}
+        for change in matched(self.old, self.new):
+            for column, is_real in change.columns():
+                changes[column] = changes.get(column, False) or is_real
+        return changes
 
 
 class _Work(NamedTuple):
@@ -199,7 +185,7 @@ def classify(recorded: Sequence[RecordedRequest], unique: Collection[tuple[str, 
                 name=f"{route} #{number}" if len(variants) > 1 else route,
                 samples=[_sample(member, columns, ages) for member in members],
                 ambient=_ambient_for(members[0], ambient, bookkeeping, rivals),
-                updated=frozenset(column.table for column in changes if column.name not in (_ADDED, _REMOVED)),
+                updated=frozenset(column.table for column in changes if column.name not in (ADDED, REMOVED)),
                 has_written=bool(signature),
                 contenders=[
                     Contender(_sample(member, (), ages), other.route, other.rule, other.recorded.request)
@@ -207,7 +193,7 @@ def classify(recorded: Sequence[RecordedRequest], unique: Collection[tuple[str, 
                 ],
             )
             kinds.append(kind)
-    ignored = {table if name in (_ADDED, _REMOVED) else f"{table}.{name}" for table, name in bookkeeping}
+    ignored = {table if name in (ADDED, REMOVED) else f"{table}.{name}" for table, name in bookkeeping}
     statuses: dict[str, list[int]] = defaultdict(list)
     for analysis in analyses:
         if analysis.recorded.request.method not in SAFE_METHODS and analysis.route not in groups:
@@ -249,7 +235,7 @@ def _rejected_after(analyses: Sequence[_Analysis], ambient: Collection[Point]) -
 
 def _may_have_limit(analysis: _Analysis, bookkeeping: set[Column]) -> bool:
     """Return whether a request may enforce a limit, such as a quota, because it updates, sums or counts rows."""
-    updates = any(column.name not in (_ADDED, _REMOVED) for column in analysis.changes.keys() - bookkeeping)
+    updates = any(column.name not in (ADDED, REMOVED) for column in analysis.changes.keys() - bookkeeping)
     return updates or any({"sum", "count"}.intersection(step.point.variant.split()) for step in analysis.recorded.steps)
 
 
@@ -300,13 +286,13 @@ def _without_real_writes(analyses: Sequence[_Analysis], ambient: set[Point]) -> 
     counts = Counter(column for reader in readers for column in reader.changes)
     usual = {column for column, count in counts.items() if count > len(readers) / 2}
     times = {column for reader in readers for column, is_real in reader.changes.items() if not is_real}
-    expiring = {_resource(entry) for reader in readers for entry in reader.new if entry.ttl is not None}
+    expiring = {resource_of(entry) for reader in readers for entry in reader.new if entry.ttl is not None}
     used = _names(
         union(step.footprint for analysis in analyses for step in own_steps(analysis.recorded.steps, ambient))
     )
-    logs = {column for column in usual if column.name == _ADDED and _table_name(column.table) not in used}
+    logs = {column for column in usual if column.name == ADDED and table_name(column.table) not in used}
     bookkeeping = {column for column in usual if column in times | logs or column.table in expiring}
-    real = {_table_name(column.table) for column in usual - bookkeeping}
+    real = {table_name(column.table) for column in usual - bookkeeping}
     steps = [step for reader in readers for step in reader.recorded.steps]
     return ambient - {step.point for step in steps if not real.isdisjoint(_names(step.footprint))}, bookkeeping
 
@@ -327,8 +313,8 @@ def _request_logs(analyses: Sequence[_Analysis]) -> set[Column]:
         for entry in analysis.new:
             if entry.kind is EntryKind.ROW and path in entry.fields.values() and _footprint_name(entry) not in own:
                 routes[entry.resource].add(analysis.route)
-    tables = {table for table, some in routes.items() if len(some) >= _ROUTES_MIN and _table_name(table) not in used}
-    return {Column(table, _ADDED) for table in tables}
+    tables = {table for table, some in routes.items() if len(some) >= _ROUTES_MIN and table_name(table) not in used}
+    return {Column(table, ADDED) for table in tables}
 
 
 def _is_plain_insert(step: Step) -> bool:
@@ -358,23 +344,23 @@ def _ambient_for(
 def _signature(analysis: _Analysis, steps: Sequence[Step], bookkeeping: set[Column]) -> tuple[str, ...]:
     changes = [column for column, is_real in analysis.changes.items() if is_real and column not in bookkeeping]
     # For added and removed entries, ignore the table, because the tables that a deletion reaches depend on the data.
-    names = {name if name in (_ADDED, _REMOVED) else f"{table}.{name}" for table, name in changes}
+    names = {name if name in (ADDED, REMOVED) else f"{table}.{name}" for table, name in changes}
     return tuple(
         sorted(names | {str(step.point) for step in steps if step.is_effect and not step.point.commits_offsets})
     )
 
 
-def _first_appearances(recorded: Sequence[RecordedRequest]) -> dict[_Identity, int]:
-    ages: dict[_Identity, int] = {}
+def _first_appearances(recorded: Sequence[RecordedRequest]) -> dict[Identity, int]:
+    ages: dict[Identity, int] = {}
     previous: Sequence[DataEntry] = ()
     for number, request in enumerate(recorded):
         for entry in set(request.before).difference(previous):
-            ages.setdefault(_identity(entry), number)
+            ages.setdefault(identity_of(entry), number)
         previous = request.before
     return ages
 
 
-def _sample(analysis: _Analysis, columns: Collection[Column], ages: Mapping[_Identity, int]) -> Sample:
+def _sample(analysis: _Analysis, columns: Collection[Column], ages: Mapping[Identity, int]) -> Sample:
     recorded = analysis.recorded
     named = {(reference.column, reference.slot.value) for reference in analysis.references}
     tables = {column.table for column in columns}
@@ -385,7 +371,7 @@ def _sample(analysis: _Analysis, columns: Collection[Column], ages: Mapping[_Ide
     def closeness(entry: DataEntry) -> tuple[bool, bool, int, int]:
         # Prefer the rows that belong to the same test as the request. They share an owner or a parent, and are usually
         # the newest.
-        return entry in used, entry in analysis.old, len(links & links_of(entry)), ages[_identity(entry)]
+        return entry in used, entry in analysis.old, len(links & links_of(entry)), ages[identity_of(entry)]
 
     targets: dict[Column, list[str]] = defaultdict(list)
     for entry in sorted(entries, key=closeness, reverse=True):
@@ -397,29 +383,16 @@ def _sample(analysis: _Analysis, columns: Collection[Column], ages: Mapping[_Ide
     )
 
 
-def _identity(entry: DataEntry) -> _Identity:
-    has_no_key = entry.kind is EntryKind.ROW and not entry.identity
-    return (entry.resource, *map(entry.fields.get, entry.fields if has_no_key else entry.identity))
-
-
-def _resource(entry: DataEntry) -> str:
-    return entry.resource if entry.kind is EntryKind.ROW else stable_name(entry.resource)
-
-
 def _footprint_name(entry: DataEntry) -> str:
     """Return the name that footprints use for an entry. It has no schema and no Redis database number."""
     if entry.kind is EntryKind.ROW:
-        return _table_name(entry.resource)
+        return table_name(entry.resource)
     return stable_name(entry.resource.removeprefix(entry.prefix)).removeprefix("*/").lower()
 
 
 def _footprint_names(columns: Iterable[Column]) -> set[str]:
     """Return the names that footprints may use for the tables or keys of these columns."""
-    return {name for column in columns for name in (column.table.lower(), _table_name(column.table))}
-
-
-def _table_name(resource: str) -> str:
-    return resource.rpartition(".")[2].lower()
+    return {name for column in columns for name in (column.table.lower(), table_name(column.table))}
 
 
 def _names(footprint: Footprint) -> set[str]:

@@ -9,8 +9,8 @@ A request that stays open while the application is idle would stop all others. I
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -32,6 +32,7 @@ from quorate.explore.requests.evidence import with_responses
 from quorate.explore.run.run import Run
 from quorate.explore.run.runner import Runner
 from quorate.explore.services import SERVICES, SQL_SERVICES
+from quorate.explore.services.store import StoreBusyError
 from quorate.faults.protocols.http import SAFE_METHODS
 
 _FAMILIAR: Final = 2
@@ -62,24 +63,9 @@ class RecordedRequest(NamedTuple):
 class Sender:
     """The source of the requests, which may take part in their recording. This class takes no part."""
 
-    def route_of(self, request: WebRequest) -> str:
-        return ""
-
-    def adapted(self, request: WebRequest) -> WebRequest:
-        """Return the request that the app gets."""
-        return request
-
     async def intercept(self, request: WebRequest) -> int | None:
         """Return a status to respond with, if the request is not for the app."""
         return None
-
-    def keeps(self, request: WebRequest, response: WebExchange) -> bool:
-        """Return whether to record a request that has ended."""
-        return True
-
-    async def undo_harm(self, request: WebRequest, before: Snapshot, *, has_written: bool) -> bool:
-        """Undo a request that would hinder the later ones. Return whether to drop all requests of its route."""
-        return False
 
 
 @dataclass
@@ -88,12 +74,21 @@ class _Waiting:
 
     request: WebRequest
     response: WebExchange
+    route: str = ""
     own_status: int | None = None
     """The status of the response, if the sender has intercepted the request."""
     has_head: bool = False
     has_ended: bool = False
     may_start: asyncio.Event = field(default_factory=asyncio.Event)
     may_respond: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def name(self) -> str:
+        return _name(self.request, self.route)
+
+
+def _name(request: WebRequest, route: str = "") -> str:
+    return route or f"{request.method} {stable_name(request.target.decode().partition('?')[0])}"
 
 
 class Recorder:
@@ -250,16 +245,51 @@ class Recorder:
                 self._last_request_at = self.deployment.clock.fair_time
             else:
                 await self.deployment.tick()
-        self._report_unrecorded()
+        self.report_unrecorded()
+
+    async def attempt(self, request: WebRequest, route: str) -> tuple[RecordedRequest, WebExchange] | None:
+        """Send a generated request, which is recorded only if it is passed to ``keep``. Return None if it stalls."""
+        waiting = _Waiting(request, WebExchange(request.method, request.target), route)
+
+        async def pass_on() -> None:
+            await waiting.may_start.wait()
+            with suppress(OSError, h11.ProtocolError):
+                async for _ in self._response_to(waiting):
+                    pass
+
+        sending = asyncio.create_task(pass_on())
+        try:
+            recorded = await self._perform(waiting)
+        finally:
+            sending.cancel()
+        return (recorded, waiting.response) if recorded else None
+
+    def keep(self, recorded: RecordedRequest) -> None:
+        self.requests.append(recorded)
+        if recorded.status < 400 and any(step.is_effect for step in recorded.steps):
+            self.writing_routes.add(_name(recorded.request, recorded.route))
+
+    def drop(self, route: str) -> None:
+        """Forget the requests of a route."""
+        self.requests = [kept for kept in self.requests if kept.route != route]
+        self.writing_routes.discard(route)
+
+    async def put_back(self, snapshot: Snapshot) -> None:
+        with suppress(StoreBusyError):  # The later requests then find some more data, which their snapshots include.
+            await self.application.servers.put_back(snapshot)
 
     async def _record_request(self, waiting: _Waiting) -> None:
-        deployment, servers = self.deployment, self._runner.servers
         waiting.own_status = await self._sender.intercept(waiting.request)
         if waiting.own_status:
             waiting.may_start.set()
             return
-        request = waiting.request = self._sender.adapted(waiting.request)
-        waiting.response.target = request.target
+        if recorded := await self._perform(waiting):
+            self.keep(recorded)
+        waiting.may_respond.set()
+
+    async def _perform(self, waiting: _Waiting) -> RecordedRequest | None:
+        """Let a request through, and wait for its work. Return None if it stalls."""
+        deployment, servers, request = self.deployment, self._runner.servers, waiting.request
         self._on_request(request)
         await servers.mark()
         snapshot, before = await servers.save(), await servers.read()
@@ -268,30 +298,29 @@ class Recorder:
         waiting.may_start.set()
         await deployment.wait_until(lambda: waiting.has_ended or self._is_stalled(waiting))
         self.application.open_requests.discard(id(waiting))
-        if waiting.has_ended:
-            self._count(request, waiting.response)
-            if self._sender.keeps(request, waiting.response):
-                await self._keep(waiting, run, snapshot, before)
-            has_written = any(step.footprint.writes for step in run.trace.steps)
-            if await self._sender.undo_harm(request, snapshot, has_written=has_written):
-                self.requests = [kept for kept in self.requests if kept.route != self._sender.route_of(request)]
-        else:
+        if not waiting.has_ended:
             self._set_aside(waiting)
-        waiting.may_respond.set()
+            return None
+        self._count(waiting)
+        after = await servers.read() if await self._may_have_written(waiting, run) else before
+        steps = list(run.trace.steps)
+        return RecordedRequest(request, waiting.response.status, snapshot, before, after, steps, waiting.route)
 
-    def _count(self, request: WebRequest, response: WebExchange) -> None:
+    def _count(self, waiting: _Waiting) -> None:
         """Count a response. Raises ApplicationError if the requests seem to change the user's own data."""
+        request, response = waiting.request, waiting.response
         self.request_count += 1
         if request.method not in SAFE_METHODS:
             self._write_statuses.append(response.status)
             if response.status not in (307, 308):  # The client sends the same request again.
-                self.last_responses[self._name(request)] = response
+                self.last_responses[waiting.name] = response
         is_seen = self.has_used_database or self.deployment.traffic.write_count > self._earlier_writes
         if not is_seen and sum(status < 400 for status in self._write_statuses) >= _UNSEEN_WRITES_MAX:
             raise self.no_writes_error()
 
-    async def _keep(self, waiting: _Waiting, run: Run, snapshot: Snapshot, before: Sequence[DataEntry]) -> None:
-        request, name = waiting.request, self._name(waiting.request)
+    async def _may_have_written(self, waiting: _Waiting, run: Run) -> bool:
+        """Wait for the work that follows a response. Return whether the data must be read again."""
+        request, name = waiting.request, waiting.name
         is_file = "." in name.rpartition("/")[2]
         if request.method in SAFE_METHODS and name not in self._seen and not is_file:
             await self.deployment.wait_until_idle(waits.QUIET_MIN)  # A page may count its visit after the response.
@@ -299,11 +328,7 @@ class Recorder:
         has_written = any(step.footprint.writes for step in run.trace.steps)
         if request.method not in SAFE_METHODS or (has_written and self._runner.profile.background_apps):
             await self._wait_for_work(run, name)
-        after = await self._runner.servers.read() if has_written or request.method not in SAFE_METHODS else before
-        route, steps = self._sender.route_of(request), list(run.trace.steps)
-        self.requests.append(RecordedRequest(request, waiting.response.status, snapshot, before, after, steps, route))
-        if waiting.response.status < 400 and any(step.is_effect for step in steps):
-            self.writing_routes.add(name)
+        return has_written or request.method not in SAFE_METHODS
 
     async def _wait_for_work(self, run: Run, name: str) -> None:
         """Wait for a request's background work.
@@ -320,21 +345,17 @@ class Recorder:
         has_late_effect = any(step.is_effect and not step.in_request for step in run.trace.steps)
         silences.append(waits.SETTLE + waits.SLEEP_MARGIN * longest_sleep if has_late_effect else 0.0)
 
-    def _name(self, request: WebRequest) -> str:
-        path = request.target.decode().partition("?")[0]
-        return self._sender.route_of(request) or f"{request.method} {stable_name(path)}"
-
     def _is_stalled(self, waiting: _Waiting) -> bool:
-        if _is_stream(waiting) or self._name(waiting.request) in self._stalled:
+        if _is_stream(waiting) or waiting.name in self._stalled:
             return self.deployment.is_idle(waits.QUIET_MIN)
         limit = max(waits.STALL, self.scenario.quiet or 0.0) if self._queue else waits.CALLER_TIMEOUT
         return self.deployment.is_idle(limit)
 
     def _set_aside(self, waiting: _Waiting) -> None:
-        (self._streams if _is_stream(waiting) else self._stalled).add(self._name(waiting.request))
+        (self._streams if _is_stream(waiting) else self._stalled).add(waiting.name)
 
-    def _report_unrecorded(self) -> None:
-        succeeded = {self._name(recorded.request) for recorded in self.requests if recorded.status < 400}
+    def report_unrecorded(self) -> None:
+        succeeded = {_name(recorded.request, recorded.route) for recorded in self.requests if recorded.status < 400}
         for name in sorted(self._stalled):
             reason = (
                 f"A request {name}, because it did not respond while the other requests had to wait. The application "
@@ -363,7 +384,7 @@ class Recorder:
             while True:
                 request = await self._receive(app, parser, reader, writer)
                 if request.header(b"upgrade").lower() == b"websocket":
-                    self._streams.add(self._name(request))
+                    self._streams.add(_name(request))
                     await _tunnel(request, self.application.wiring.endpoint_of(app, 0), reader, writer)
                     return
                 await self._relay(request, parser, writer)
@@ -392,8 +413,7 @@ class Recorder:
 
     async def _relay(self, request: WebRequest, parser: h11.Connection, writer: asyncio.StreamWriter) -> None:
         waiting = _Waiting(request, WebExchange(request.method, request.target))
-        if self.scenario.skips(self._name(request)) and request.method in SAFE_METHODS:
-            waiting.request = self._sender.adapted(request)
+        if self.scenario.skips(_name(request)) and request.method in SAFE_METHODS:
             waiting.may_respond.set()
         else:
             self._queue.append(waiting)
@@ -410,10 +430,8 @@ class Recorder:
             writer.write(bytes(held))
 
         releasing = asyncio.create_task(release())
-        try:
-            async for event in response_to(waiting.request, self.application.wiring.endpoint_of(request.app, 0)):
-                waiting.response.add(event)
-                waiting.has_head = True
+        async with aclosing(self._response_to(waiting)) as events:
+            async for event in events:
                 data = parser.send(_for_client(event)) or b""
                 if len(held) > _BODY_MAX:
                     await releasing
@@ -422,12 +440,21 @@ class Recorder:
                     await writer.drain()
                 else:
                     held += data
+        await releasing
+        writer.write(parser.send(h11.EndOfMessage()))
+
+    async def _response_to(self, waiting: _Waiting) -> AsyncGenerator[h11.Response | h11.Data, None]:
+        try:
+            async for event in response_to(
+                waiting.request, self.application.wiring.endpoint_of(waiting.request.app, 0)
+            ):
+                waiting.response.add(event)
+                waiting.has_head = True
+                yield event
         finally:
             waiting.has_ended = True
             self.application.open_requests.discard(id(waiting))
             self.deployment.traffic.changed.set()
-        await releasing
-        writer.write(parser.send(h11.EndOfMessage()))
 
 
 def _is_stream(waiting: _Waiting) -> bool:

@@ -161,17 +161,17 @@ def _repeats_column(slot: Slot, column: Column) -> bool:
 
     Values that consist of digits are excluded, because an amount can equal a column's value by chance.
     """
-    is_named = slot.section == "path" or _singular(slot.label) == _singular(column.name)
+    is_named = slot.section == "path" or singular(slot.label) == singular(column.name)
     return is_named and bool(slot.value) and not slot.value.isdigit()
 
 
 def _resembles(label: str, table: str) -> bool:
     """Return whether a label such as ``categoryId`` or ``categories`` fits a table such as ``shop_category``."""
-    stem = _singular(ID_NAME.sub("", label))
-    return len(stem) > 2 and _singular(table).endswith(stem)
+    stem = singular(ID_NAME.sub("", label))
+    return len(stem) > 2 and singular(table).endswith(stem)
 
 
-def _singular(name: str) -> str:
+def singular(name: str) -> str:
     return re.sub(r"(ies|es|s|y|e)$", "", re.sub(r"[\W_]", "", name.lower()))
 
 
@@ -180,7 +180,7 @@ def links_of(entry: DataEntry) -> set[tuple[str, str]]:
     links = set()
     for name, value in entry.fields.items():
         if entry.identity == (name,):
-            links.add((_singular(entry.resource.rpartition("_")[2]), value))
+            links.add((singular(entry.resource.rpartition("_")[2]), value))
         elif ID_NAME.search(name) and value != "null":
-            links.add((_singular(ID_NAME.sub("", name)), value))
+            links.add((singular(ID_NAME.sub("", name)), value))
     return links

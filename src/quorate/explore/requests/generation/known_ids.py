@@ -1,7 +1,6 @@
-"""Points generated requests at existing entries. This module does no I/O.
+"""Remembers which entries each collection, such as ``/notes/7/comments``, has shown. This module does no I/O.
 
-Schemathesis reuses an id only if its field in a response is named like the parameter. Many APIs name the two
-differently, so the search also remembers which entries each collection, such as ``/notes/7/comments``, has shown.
+The ids in a path need not be the keys of a table. An API may encode them, or keep its data in Redis.
 """
 
 import json
@@ -12,8 +11,6 @@ from typing import Final
 from urllib.parse import quote
 
 from quorate.explore.application.reverse_proxy import WebExchange
-from quorate.explore.application.web_client import WebRequest
-from quorate.explore.requests.openapi import ApiOperation
 
 _ID_FIELDS: Final = ("id", "uid", "uuid", "slug")
 _DEPTH_MAX: Final = 3
@@ -25,7 +22,6 @@ class KnownIds:
 
     def __init__(self) -> None:
         self._ids: dict[str, list[str]] = defaultdict(list)
-        self._turn = 0
 
     def learn(self, response: WebExchange) -> None:
         """Remember the entries in a successful response, or forget the one that was deleted."""
@@ -36,18 +32,13 @@ class KnownIds:
         elif response.method in ("GET", "POST"):
             with suppress(ValueError, RecursionError):
                 found = _ids_in(json.loads(response.body), path.rpartition("/")[2], _DEPTH_MAX)
-                self._ids[path] = list(dict.fromkeys([*self._ids[path], *found]))
+                # An entry that a request has created is newer than those that a list shows later.
+                ids = [*self._ids[path], *found] if response.method == "POST" else [*found, *self._ids[path]]
+                self._ids[path] = list(dict.fromkeys(reversed(ids)))[::-1]
 
-    def applied(self, request: WebRequest, operation: ApiOperation) -> WebRequest:
-        """Return the request with a known id in place of each unknown one in its path. The newest ids take turns."""
-        path, mark, query = request.target.decode().partition("?")
-        segments = path.split("/")
-        self._turn += 1
-        for index, template in enumerate(operation.path.split("/")):
-            known = self._ids.get("/".join(segments[:index])) if template == "{id}" else None
-            if known and segments[index] not in known:
-                segments[index] = known[-1 - self._turn % min(len(known), 3)]
-        return request._replace(target=("/".join(segments) + mark + query).encode())
+    def newest(self, collection: str) -> str | None:
+        """Return the newest id under a path, in the form that a URL needs."""
+        return next(reversed(self._ids.get(collection.rstrip("/"), [])), None)
 
 
 def _ids_in(value: object, collection: str, depth: int) -> Iterator[str]:

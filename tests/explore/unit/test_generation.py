@@ -1,0 +1,184 @@
+"""The parts of the generation of requests that need no application."""
+
+import asyncio
+import json
+from collections.abc import Callable
+from itertools import count
+
+import pytest
+
+from quorate.explore.application.reverse_proxy import WebExchange
+from quorate.explore.application.web_client import WebRequest
+from quorate.explore.common.data import DataEntry, EntryKind
+from quorate.explore.common.footprints import Catalog
+from quorate.explore.requests.changes import EntryChange
+from quorate.explore.requests.generation import subjects
+from quorate.explore.requests.generation.effects import Effects
+from quorate.explore.requests.generation.fields import Field
+from quorate.explore.requests.generation.known_ids import KnownIds
+from quorate.explore.requests.generation.login import ApiLogin, Send, header_candidates, verified_login
+from quorate.explore.requests.generation.openapi import ApiOperation, Document
+from quorate.explore.requests.generation.tables import Tables
+from quorate.explore.requests.generation.values import STYLES, Filler
+
+DOCUMENT = Document(
+    [
+        *(ApiOperation("PUT", path) for path in ("/v1/users/me", "/v1/订单", "/v1/users/{id}")),
+        ApiOperation("GET", "/me"),
+    ],
+    ["x-token"],
+)
+TOKEN = "example-token-0123"
+
+
+def row(table: str, **fields: str) -> DataEntry:
+    return DataEntry(EntryKind.ROW, table, fields, (next(iter(fields)),))
+
+
+def response(body: object, status: int = 200, route: str = "POST /a") -> WebExchange:
+    method, path = route.split()
+    return WebExchange(method, path.encode(), status, body=bytearray(json.dumps(body).encode()))
+
+
+@pytest.mark.parametrize(
+    ("target", "route"),
+    [
+        ("/v1/users/me?a=/", "PUT /v1/users/me"),
+        ("/v1/users/%2F", "PUT /v1/users/{id}"),
+        ("/v1", "None"),
+        ("/v1/%E8%AE%A2%E5%8D%95", "PUT /v1/订单"),
+    ],
+)
+def test_a_request_gets_the_most_exact_route(target: str, route: str) -> None:
+    assert str(DOCUMENT.operation_of(WebRequest("web", "PUT", target.encode(), [], b""))) == route
+
+
+# ---- Logins
+
+
+@pytest.mark.parametrize(
+    ("output", "headers"),
+    [
+        ('{"data": {"accessToken": "abc"}}', [(b"x-token", b"abc")]),
+        (f'{{"data": "{TOKEN}"}}', [(b"x-token", TOKEN.encode())]),
+        ("abc\n", [(b"Authorization", b"Bearer abc")]),
+        ("HTTP/1.1 302\r\nSet-Cookie: a=1; Path=/\r\nSet-Cookie: b=2\r\nDate: x\r\n\r\n", [(b"Cookie", b"a=1; b=2")]),
+        ("X-Key: 1\nX-User: 2\n", [(b"X-Key", b"1"), (b"X-User", b"2")]),
+    ],
+)
+def test_a_login_may_print_a_response_a_token_or_headers(output: str, headers: list[tuple[bytes, bytes]]) -> None:
+    assert headers in list(header_candidates(output, DOCUMENT))
+
+
+def api(respond: Callable[[str], dict[str, object]]) -> Send:
+    """Return an API that always has status 200, and whose responses all differ."""
+    serial = count()
+
+    async def send(request: WebRequest) -> WebExchange:
+        return response({"trace": next(serial)} | respond(request.header(b"x-token").decode()))
+
+    return send
+
+
+def log_in(output: str, send: Send) -> ApiLogin | None:
+    return asyncio.run(verified_login(output, DOCUMENT, "web", send))
+
+
+@pytest.mark.parametrize(
+    ("accepted", "refused"),
+    [({"resultCode": 200}, {"resultCode": 416}), ({"user": {"id": 1}}, {"user": None}), ({"s": "fine"}, {"s": "bad"})],
+)
+def test_a_login_is_judged_by_its_effect(accepted: dict[str, object], refused: dict[str, object]) -> None:
+    send = api(lambda token: accepted if token == TOKEN else refused if token else {"missing": True})
+    login = log_in(TOKEN, send)
+    assert login is not None
+    assert login.headers == [(b"x-token", TOKEN.encode())]
+    assert asyncio.run(login.is_accepted(send))
+    assert not asyncio.run(login.is_accepted(api(lambda _: refused)))
+    assert log_in("another-token", send) is None
+
+
+def test_a_login_outlasts_a_change_of_the_users_data() -> None:
+    login = log_in(TOKEN, api(lambda token: {"name": "ann"} if token == TOKEN else {}))
+    assert login is not None
+    assert asyncio.run(login.is_accepted(api(lambda _: {"name": "bob"})))
+
+
+# ---- Successes
+
+
+def test_logs_and_timestamps_are_no_success() -> None:
+    touched = EntryChange(*(row("session", id="1", used=f"2027-01-01 10:00:0{second}") for second in "12"))
+    logged, sold = EntryChange(None, row("audit", id="1", url="/a")), EntryChange(None, row("sale", id="1"))
+    assert Effects().judge("POST /a", response({}), [touched, logged]) == []
+    assert Effects().judge("POST /a", response({}), [touched, logged, sold]) == [sold]
+    assert Effects().judge("POST /a", response({}, 500), [sold]) == []
+
+
+def test_a_counter_of_all_requests_is_no_success() -> None:
+    effects, counted = Effects(), [EntryChange(row("quota", id="1", used="1"), row("quota", id="1", used="2"))]
+    for route in "GET /a", "GET /b":
+        effects.judge(route, response({}, route=route), counted)
+    assert effects.judge("POST /a", response({}), counted) == []
+
+
+def test_a_refusal_that_writes_is_known_by_the_code_of_other_refusals() -> None:
+    effects, added = Effects(), [EntryChange(None, row("attempt", id="1"))]
+    for name in "abc":
+        assert effects.judge(f"POST /{name}", response({"ret": 0}), added)
+    effects.judge("POST /d", response({"ret": 7}), [])
+    assert not effects.judge("POST /login", response({"ret": 7}), added)
+    assert effects.judge("POST /e", response({"ret": 0}), added)
+
+
+# ---- Values
+
+SEED = [
+    row("tb_goods_category", category_id="5", category_name="hats"),
+    row("tb_goods_info", goods_id="7", goods_name="bowler", goods_category_id="5", price="12.50", weight="400638"),
+    row("tb_order", order_id="3", order_no="A 1/2", order_status="0"),
+    row("tb_order_item", order_item_id="4", order_id="3", goods_id="7"),
+]
+
+
+def filled(operation: ApiOperation) -> WebRequest:
+    columns = frozenset(f"{entry.resource} {name} text" for entry in SEED for name in entry.fields)
+    tables = Tables(Catalog(columns=columns), SEED)
+    home = subjects.home_of(operation, tables.layouts, tables.layouts)
+    return Filler("web", tables, KnownIds()).request(operation, home, STYLES[0])
+
+
+def with_body(route: str, *fields: Field, media_type: str = "application/json") -> ApiOperation:
+    method, path = route.split()
+    return ApiOperation(method, path, body=Field("", "object", parts=fields), media_type=media_type)
+
+
+def test_a_new_row_copies_an_old_one_except_for_its_id_and_name() -> None:
+    ids = [Field(name, "integer") for name in ("goodsId", "goodsCategoryId")]
+    fields = [*ids, Field("goodsName", high=6), Field("price", "number"), Field("weight")]
+    body = json.loads(filled(with_body("POST /goods", *fields)).body)
+    name = body.pop("goodsName")
+    assert body == {"goodsCategoryId": 5, "price": 12.5, "weight": "400638"}
+    assert name != "bowler"
+    assert len(name) <= 6
+
+
+def test_a_request_names_an_existing_row() -> None:
+    ids = Field("ids", "array", parts=[Field("ids", "integer")])
+    assert json.loads(filled(with_body("PUT /orders/close", ids)).body) == {"ids": [3]}
+    assert filled(ApiOperation("PUT", "/order/{id}/cancel", [Field("orderNo")])).target == b"/order/A%201%2F2/cancel"
+
+
+def test_a_form_gets_a_file() -> None:
+    request = filled(with_body("POST /upload", Field("photo", format="binary"), media_type="multipart/form-data"))
+    assert b'name="photo"; filename=' in request.body
+    assert b"boundary=" in request.header(b"content-type")
+
+
+@pytest.mark.parametrize("body", [{"data": {"list": [{"id": "ann"}]}}, {"users": [{"name": "users/ann"}]}])
+def test_the_ids_of_a_collection_are_known_until_they_are_deleted(body: object) -> None:
+    ids = KnownIds()
+    ids.learn(response(body, route="GET /v1/users?page=1"))
+    assert ids.newest("/v1/users/") == "ann"
+    ids.learn(response(None, route="DELETE /v1/users/ann"))
+    assert ids.newest("/v1/users/") is None
