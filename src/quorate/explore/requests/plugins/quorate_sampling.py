@@ -1,4 +1,4 @@
-"""Skips tests so that a large suite fits into the time for the recording, but keeps some tests of every route.
+"""Skips tests so that a large suite fits into the time for the recording, but samples all its files and routes.
 
 A test's routes are read from its source, because they must be known before it runs. The order of the tests is kept.
 """
@@ -9,6 +9,7 @@ import ast
 import inspect
 import os
 import textwrap
+import zlib
 from collections import Counter
 from typing import Any, Iterator  # noqa: UP035
 
@@ -16,12 +17,16 @@ import pytest
 
 _VERBS = ("post", "put", "patch", "delete")
 _WITHOUT_WRITES = 1000
-"""The rank of the first test in a file that does not seem to send a writing request."""
+"""The rank of the tests that do not seem to send a writing request, except for the first of a file."""
 _MARGIN = 0.9
 
 _started_at = os.times().elapsed  # Tests may freeze the other clocks.
-_waiting: dict[str, int] = {}
-"""The rank of each test that has not begun. It is the number of earlier tests of its rarest route."""
+_waiting: dict[str, tuple[int, int, int]] = {}
+"""The sort key of each test that has not begun.
+
+It consists of the number of earlier tests of its rarest route, the number of earlier tests with that rank in its file,
+and a hash. Without the last two, the time would be used up by the files that come first in the alphabet.
+"""
 _durations: list[float] = []
 skipped: list[str] = []
 
@@ -59,8 +64,10 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     seen: Counter[object] = Counter()
     for item in session.items:
         routes, file = routes_of(getattr(item, "function", None)), item.location[0]
-        _waiting[item.nodeid] = min((seen[route] for route in routes), default=_WITHOUT_WRITES + seen[file])
-        seen.update(routes or [file])
+        # Words such as self.url stand for another route in each file. A helper may send a file's requests.
+        rank = min((seen[file, route] for route in routes), default=_WITHOUT_WRITES if seen[file] else 0)
+        _waiting[item.nodeid] = rank, seen[file, rank], zlib.crc32(item.nodeid.encode(errors="replace"))
+        seen.update([file, (file, rank), *((file, route) for route in routes)])
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -77,7 +84,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
-    is_writing, started_at = _waiting.get(item.nodeid, _WITHOUT_WRITES) < _WITHOUT_WRITES, os.times().elapsed
+    is_writing = item.nodeid in _waiting and _waiting[item.nodeid][0] < _WITHOUT_WRITES
+    started_at = os.times().elapsed
     yield
     if is_writing and item.nodeid not in skipped[-1:]:
         _durations.append(os.times().elapsed - started_at)
