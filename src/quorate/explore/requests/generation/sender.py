@@ -20,7 +20,7 @@ from quorate.explore.requests.generation.effects import Effects
 from quorate.explore.requests.generation.known_ids import KnownIds
 from quorate.explore.requests.generation.login import ApiLogin, probed, verified_login
 from quorate.explore.requests.generation.openapi import ApiOperation
-from quorate.explore.requests.generation.strategy import Result, Strategy
+from quorate.explore.requests.generation.strategy import RequestResult, Strategy
 from quorate.explore.requests.generation.tables import Tables
 from quorate.explore.requests.generation.values import Filler
 from quorate.explore.requests.recorder import RecordedRequest, Recorder
@@ -167,14 +167,14 @@ class GeneratedRequests:
 
     # ---- One request
 
-    async def _send(self, operation: ApiOperation, request: WebRequest, login: int, is_needed: bool) -> Result:
+    async def _send(self, operation: ApiOperation, request: WebRequest, login: int, is_needed: bool) -> RequestResult:
         recorder, route = self._recorder, str(operation)
         is_late = now() > self._deadline and recorder.writing_routes
         if is_late or now() > self._deadline + self._scenario.timeout or (self._is_enough and self._is_enough()):
             raise _StoppedError
         attempt = await recorder.attempt(self._with_login(request, login), route)
         if attempt is None:
-            return Result(is_final=True)
+            return RequestResult(is_final=True)
         recorded, response = attempt
         before, after = set(recorded.before), set(recorded.after)
         changes = matched(before - after, sorted(after - before, key=repr))
@@ -204,13 +204,13 @@ class GeneratedRequests:
             self._ending_login.add(route)
             self._successes.pop(route, None)
             recorder.drop(route)
-            return Result(is_final=True)
+            return RequestResult(is_final=True)
 
         self._successes[route] += has_succeeded
         is_page = is_read and response.status < 400 and not is_refused
         if (has_succeeded and self._successes[route] <= _SAMPLES_MAX) or (is_page and not has_succeeded):
             recorder.keep(recorded)
-        return Result(own, has_succeeded, is_refused, self._own_tables(recorded))
+        return RequestResult(own, has_succeeded, is_refused, self._own_tables(recorded))
 
     def _is_refusal(self, response: WebExchange) -> bool:
         is_forbidden = response.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)

@@ -32,7 +32,7 @@ _STATE: Final = re.compile(r"stat(us|e)$|stage$|phase$")
 _UNSET: Final = ("null", "0", "false", "true")
 
 
-class Result(NamedTuple):
+class RequestResult(NamedTuple):
     """The result of one request."""
 
     changes: Sequence[EntryChange] = ()
@@ -46,7 +46,7 @@ class Result(NamedTuple):
     """Whether the route must not be sent again."""
 
 
-Send = Callable[[ApiOperation, WebRequest, int, bool], Awaitable[Result]]
+Send = Callable[[ApiOperation, WebRequest, int, bool], Awaitable[RequestResult]]
 """Sends a request with the login that has an index. The flag says whether later requests depend on its changes."""
 
 
