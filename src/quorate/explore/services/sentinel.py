@@ -11,6 +11,7 @@ from urllib.parse import unquote, urlsplit
 
 from quorate.cluster.inspection.errors import InspectionError
 from quorate.cluster.inspection.sentinel import SentinelInspector
+from quorate.common.time_units import DAY, MILLISECOND, SECOND
 from quorate.explore.common.data import DataEntry
 from quorate.explore.network.gateway import Gateway
 from quorate.explore.services.redis.gateway import RedisGateway
@@ -21,8 +22,8 @@ MEMBERS: Final = 3
 """The number of sentinels and of Redis servers. Redisson refuses a single sentinel, and an app may WAIT for two."""
 _TIMEOUT: Final = 60.0
 _PAUSE: Final = 0.02
-_NEVER: Final = str(2**31 - 1)
-_NEVER_IN_MILLISECONDS: Final = str(10**12)
+_REPLICATION_TIMEOUT: Final = str(10_000 * DAY // SECOND)
+_FOREVER: Final = str(10_000 * DAY // MILLISECOND)
 _SETTINGS: Final = ("config-epoch", "quorum", "down-after-milliseconds", "failover-timeout", "parallel-syncs")
 _QUICK: Final = ("SENTINEL", "DEBUG", "INFO-PERIOD", "100")
 _USUAL: Final = ("SENTINEL", "DEBUG", "INFO-PERIOD", "10000")
@@ -65,11 +66,11 @@ class SentinelStore(Store):
 
     async def _take_control(self, sentinels: Sequence[str], servers: Sequence[str]) -> None:
         for url in sentinels:
-            await _execute(url, ("SENTINEL", "DEBUG", "TILT-TRIGGER", _NEVER_IN_MILLISECONDS, "TILT-PERIOD", "1"))
+            await _execute(url, ("SENTINEL", "DEBUG", "TILT-TRIGGER", _FOREVER, "TILT-PERIOD", "1"))
             for master in await _client(url).masters():
-                await _execute(url, ("SENTINEL", "SET", master.name, "down-after-milliseconds", _NEVER_IN_MILLISECONDS))
+                await _execute(url, ("SENTINEL", "SET", master.name, "down-after-milliseconds", _FOREVER))
         for url in servers:
-            await _execute(url, ("CONFIG", "SET", "repl-timeout", _NEVER), ("CLIENT", "UNPAUSE"))
+            await _execute(url, ("CONFIG", "SET", "repl-timeout", _REPLICATION_TIMEOUT), ("CLIENT", "UNPAUSE"))
             await _execute(url, ("CONFIG", "SET", "repl-diskless-sync-delay", "0"))
         states = {url: await _replication(url) for url in servers}
         masters = [url for url, state in states.items() if state["connected_slaves"] != "0"]
@@ -111,7 +112,7 @@ class SentinelStore(Store):
         await self._wait_for_replicas()
         self._is_stalled = True
         for url in self._replicas:
-            await _execute(url, ("CLIENT", "PAUSE", _NEVER_IN_MILLISECONDS, "WRITE"))
+            await _execute(url, ("CLIENT", "PAUSE", _FOREVER, "WRITE"))
 
     async def fail_over(self) -> None:
         """Let the sentinels promote a replica. The old master loses its clients, and returns as a replica."""
