@@ -5,6 +5,7 @@ directory, 130 after Ctrl-C, and 141 if the reader of standard output has exited
 keeps its traceback. Little is imported before the Ctrl-C handler is installed.
 """
 
+import io
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -24,6 +25,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     """
     if argv is None:
         interrupts.end_at_once()
+        if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
+            sys.stdout.reconfigure(errors="backslashreplace")  # The terminal's encoding may lack a character.
     from quorate.cli import commands
 
     return exit_status(lambda: commands.dispatch(sys.argv[1:] if argv is None else argv))

@@ -21,7 +21,8 @@ def add_argument(parser: argparse._ActionsContainer) -> None:
 
 def print_json(value: Mapping[str, Any], indent: int | None = None) -> None:
     """Print a JSON object, on one line unless it is indented."""
-    text = json.dumps(value, ensure_ascii=False, indent=indent)
+    # In another encoding, JSON's own escapes must stand for the characters that it lacks.
+    text = json.dumps(value, ensure_ascii=(sys.stdout.encoding or "utf-8").lower() != "utf-8", indent=indent)
     sys.stdout.write(
         UNPRINTABLE.sub(lambda found: "\n" if found[0] == "\n" else f"\\u{ord(found[0]):04x}", text) + "\n"
     )

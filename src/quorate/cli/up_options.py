@@ -191,8 +191,9 @@ def containers(
 
     skipped = [name for names in arguments.compose_skip for name in names.split(",")]
     permissions = [Permission(name) for name in arguments.compose_allow]
-    paths = [path for file in files for path in ([Path(file)] if file else default_files())]
-    composition = Composition(paths, permissions, skipped, replaced, publishes=publishes)
+    defaults, variables = ([], None) if all(files) else default_files(permissions)
+    paths = [path for file in files for path in ([Path(file)] if file else defaults)]
+    composition = Composition(paths, permissions, skipped, replaced, publishes=publishes, variables=variables)
     sys.stderr.writelines(f"quorate: {printable(line)}\n" for line in composition.report)
     return composition
 

@@ -608,7 +608,7 @@ def _owner(lock: int) -> int:
 def _replace(path: str, text: str) -> None:
     """Write a file so that a crash leaves either the old or the new content."""
     new = path + ".new"
-    with open(new, "w", encoding="utf-8") as file:
+    with open(new, "w", encoding="utf-8", errors="surrogateescape") as file:
         file.write(text)
         file.flush()
         syscalls.fsync(file.fileno())

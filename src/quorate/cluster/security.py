@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from quorate.cluster.services.consul import has_bridge
 from quorate.cluster.services.database import DATABASES
 from quorate.cluster.services.table import ADMIN, ClusterOptions, Security, Service, StatusProbe
+from quorate.common import user_files
 from quorate.common.extras import importing
 from quorate.errors import ConfigError
 
@@ -32,9 +33,7 @@ _PASSWORD = re.compile(r"(?!.*\$\{)[ -~]+")
 
 def read(file: str, started: Collection[str]) -> dict[str, Security]:
     """Return the content of a file for ``--security``, by service. Raises UsageError."""
-    from quorate.common import toml
-
-    tables = toml.load(file)
+    tables = user_files.read_toml(file)
     for name in tables:
         if product := DATABASES.get(name):
             raise ConfigError(

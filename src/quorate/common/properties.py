@@ -8,6 +8,7 @@ whereas Java reads Latin-1 and turns ``é`` into two letters. Any other file is 
 import re
 from typing import NamedTuple
 
+from quorate.common import user_files
 from quorate.errors import ConfigError
 
 MAX_FILE_BYTES = 1 << 20
@@ -27,11 +28,7 @@ class Property(NamedTuple):
 
 def read(path: str) -> str:
     """Read and decode a properties file, or a file that holds one value. Raises ConfigError."""
-    try:
-        with open(path, "rb") as file:
-            return decode(file.read(MAX_FILE_BYTES + 1), path)
-    except OSError as error:
-        raise ConfigError((error.strerror or str(error)).lower(), path) from None
+    return decode(user_files.read_bytes(path, MAX_FILE_BYTES), path)
 
 
 def decode(data: bytes, file: str) -> str:

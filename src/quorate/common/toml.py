@@ -1,9 +1,9 @@
 """Typed access to TOML configuration files. Errors name the file and the key, and unknown keys are rejected."""
 
-import tomllib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from quorate.common import user_files
 from quorate.common.address import is_host_port
 from quorate.errors import ConfigError
 
@@ -13,18 +13,7 @@ _SECRETS = ("password", "secret", "tokens", "credentials", "conninfo")
 
 def read(file: str) -> "Table":
     """Read a TOML file and return its top-level table. Raises ConfigError, which names the file."""
-    return Table(load(file), "", file)
-
-
-def load(file: str) -> dict[str, Any]:
-    """Return the unchecked values of a TOML file. Raises ConfigError, which names the file."""
-    try:
-        with open(file, "rb") as source:
-            return tomllib.load(source)
-    except OSError as error:
-        raise ConfigError(f"cannot be read: {(error.strerror or str(error)).lower()}", file) from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"invalid TOML: {error}", file) from None
+    return Table(user_files.read_toml(file), "", file)
 
 
 class Table:

@@ -7,13 +7,13 @@ import difflib
 import math
 import os
 import re
-import tomllib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from quorate.common import user_files
 from quorate.errors import UsageError
 from quorate.explore.services import SERVICES
 
@@ -277,12 +277,9 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
     With ``has_recording``, the requests come from a browser or from a file, so the scenario need not have any.
     ``compose`` names a compose file that replaces the scenario's own servers.
     """
-    try:
-        top = _Table(f"{path}: ", tomllib.loads(path.read_text(encoding="utf-8-sig")))
-    except OSError as error:
-        raise UsageError(f"{path}: {error.strerror}; `quorate explore --init` writes a scenario") from None
-    except ValueError as error:
-        raise UsageError(f"{path}: expected a scenario in TOML: {error}") from None
+    if not os.path.exists(path):
+        raise UsageError(f"{path}: No such file or directory; `quorate explore --init` writes a scenario")
+    top = _Table(f"{path}: ", user_files.read_toml(path))
     top.allow_only(_KEYS)
     services, service_ports = ([], {}) if compose else _services(top)
     if "mysql" in services and "mariadb" in services:

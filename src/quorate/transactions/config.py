@@ -56,7 +56,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from quorate.common import toml
+from quorate.common import toml, user_files
 from quorate.common.address import is_host_port
 from quorate.common.time_units import DAY, SECOND
 from quorate.common.toml import Table
@@ -67,7 +67,6 @@ from quorate.transactions.protocol.timings import RETENTION, SWEEP_INTERVAL
 
 DURATION_MAX = 365 * DAY
 _LOGIN = re.compile(r"^(\w+://)?.*@", re.DOTALL)
-_SECRET_MAX = 65536
 _OPEN_MAX = 100_000
 
 
@@ -239,14 +238,12 @@ def _password(table: Table, key: str) -> dict[str, str]:
     path = _resolve_path(table, table.text(f"{key}_file"))
     try:
         return {key: _first_line(path)}
-    except (OSError, UnicodeDecodeError) as error:
-        message = (error.strerror or str(error)).lower() if isinstance(error, OSError) else str(error)
-        raise ConfigError(f"{table.key(f'{key}_file')}: {path} cannot be read: {message}", table.file) from None
+    except ConfigError as error:
+        raise ConfigError(f"{table.key(f'{key}_file')}: {error}", table.file) from None
 
 
 def _first_line(path: Path) -> str:
-    with open(path, encoding="utf-8") as file:
-        return file.readline(_SECRET_MAX).rstrip("\r\n")
+    return user_files.read_text(path).partition("\n")[0].rstrip("\r")
 
 
 def _kafka(name: str, table: Table) -> Callable[[], Any]:

@@ -9,11 +9,11 @@ import os
 from functools import partial
 
 from quorate.cli import logs, strict_config
-from quorate.common import properties
+from quorate.common import user_files
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 from quorate.servers.eureka import config as configuration
-from quorate.servers.eureka.spring import EXTENSIONS, Properties, resource_path
+from quorate.servers.eureka.spring import EXTENSIONS, Properties, decode, resource_path
 
 _FOLDERS = ("src/main/resources", ".", "config")
 """The folders in which the files are looked for. A later one overrides an earlier one, as in Spring Boot."""
@@ -55,4 +55,4 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _read(path: str) -> str | None:
-    return properties.read(path) if os.path.exists(path) else None
+    return decode(user_files.read_bytes(path), path) if os.path.exists(path) else None

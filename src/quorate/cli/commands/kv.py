@@ -4,17 +4,18 @@ Values are bytes. ``cli.output`` describes how they are shown.
 """
 
 import argparse
-import json
 import os
 import sys
 from collections.abc import Iterable
 from typing import Any
 
 from quorate.cli import output, running_cluster, tls
+from quorate.cli.connection import read_input
 from quorate.clients.kv import records
 from quorate.clients.kv.errors import ConflictError
 from quorate.clients.kv.records import Event, Item
 from quorate.clients.kv.sync import Client
+from quorate.common import user_files
 from quorate.errors import QuorateError, UsageError
 from quorate.servers.kv.protocol.commands import Condition, Write
 
@@ -152,16 +153,7 @@ def _watch(client: Client, arguments: argparse.Namespace) -> None:
 
 def _txn(client: Client, arguments: argparse.Namespace) -> None:
     name = "standard input" if arguments.file == "-" else arguments.file
-    try:
-        if arguments.file == "-":
-            document = json.load(sys.stdin)
-        else:
-            with open(arguments.file, encoding="utf-8") as file:
-                document = json.load(file)
-    except ValueError as error:
-        raise UsageError(f"{name}: invalid JSON: {error}") from None
-    except OSError as error:
-        raise UsageError(f"{name}: {(error.strerror or str(error)).lower()}") from None
+    document = user_files.parse_json(read_input(arguments.file, user_files.SETTINGS_BYTES), name)
     if not isinstance(document, dict) or not set(document) <= {"if", "then"}:
         raise UsageError(f'{name}: expected an object with "if" and "then"')
     conditions = [_condition(clause, f"{name}: if[{at}]") for at, clause in _clauses(document, "if", name)]

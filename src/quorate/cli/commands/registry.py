@@ -16,6 +16,7 @@ from quorate.cli import duration, output, running_cluster, tls
 from quorate.clients.registry import aio
 from quorate.clients.registry.records import ServiceInstance
 from quorate.clients.registry.sync import Client
+from quorate.common import user_files
 from quorate.errors import QuorateError, UsageError
 from quorate.runtime.disk.secret_files import describe_access_error, hide_arguments
 
@@ -46,8 +47,8 @@ def token_of(arguments: argparse.Namespace) -> str:
     token = os.environ.get(TOKEN, "") if arguments.token is None else str(arguments.token)
     if path:
         try:
-            with open(path, encoding="ascii", errors="replace") as file:
-                token = file.read().strip() or token
+            with open(path, "rb") as file:
+                token = user_files.decode(user_files.read_stream(file, path), path, any_bytes=True).strip() or token
         except OSError as error:
             raise UsageError(f"the token file {path} cannot be read: {describe_access_error(path, error)}") from None
     if not (token.isascii() and token.isprintable()):

@@ -19,6 +19,7 @@ from quorate.cluster.inspection.kv import KvInspector
 from quorate.cluster.inspection.sentinel import SentinelInspector
 from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.cluster.services import HOST, SERVICES
+from quorate.common import user_files
 from quorate.common.address import is_host_port, is_loopback, split_host_port
 from quorate.common.time_units import SECOND
 from quorate.console.server import ConsoleServer
@@ -182,8 +183,8 @@ def _endpoints_from_flags(arguments: argparse.Namespace) -> dict[str, _Access]:
 
 def _secret(path: str) -> str:
     try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            return file.read().rstrip("\r\n")
+        with open(path, "rb") as file:
+            return user_files.decode(user_files.read_stream(file, path), path).rstrip("\r\n")
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {describe_access_error(path, error)}") from None
 

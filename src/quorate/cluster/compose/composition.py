@@ -59,6 +59,7 @@ class Composition:
         replaced: Collection[str] = (),
         *,
         publishes: bool = True,
+        variables: Mapping[str, str] | None = None,
     ) -> None:
         """Read the files.
 
@@ -68,13 +69,14 @@ class Composition:
             skipped: The services of the files to leave out.
             replaced: Quorate's services, such as ``kafka``, whose members come from another producer.
             publishes: False if the caller listens on the published ports. See ``MemberSpec.published``.
+            variables: The values for ``${NAME}``, if they are not those of the environment.
 
         Raises:
             UsageError: A file is invalid, or has a server that cannot run as it is written.
         """
         paths = [path.absolute() for path in paths]
         self._project = Project([project_folder(path) for path in paths], permissions)
-        self._document = Document(paths, self._project, dict(os.environ))
+        self._document = Document(paths, self._project, variables or dict(os.environ))
         self._project = self._project._replace(services=list(self._document.services))
         self._replaced = replaced
         self._publishes = publishes

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.cluster.compose.document import Definition
 from quorate.cluster.compose.files import Files, MissingFileError, Mount, Permission, Project
-from quorate.cluster.compose.text import Interpolation, Origin, Text, parse_env_file
+from quorate.cluster.compose.text import Interpolation, Origin, Text
 from quorate.errors import ConfigError
 from quorate.runtime.net.container import MACHINE, ContainerNetwork
 
@@ -153,12 +153,13 @@ class Container:
                 options = {"source": entry} if isinstance(entry, str) else entry
                 target = posixpath.join(folder, options.get("target") or options["source"])
                 self.files.mount(target, shared_files[section, options["source"]])
-        for path, origin, required, variables in keys.get("env_file") or ():
-            if required or path.exists():
-                self.environment |= parse_env_file(self.project.read_text(path, origin), str(path), variables)
-        for name, value in (keys.get("environment") or {}).items():
-            if isinstance(value, str):
-                self.environment[name] = value
+        written = keys.get("environment") or {}
+        own = {name: value for name, value in written.items() if isinstance(value, str)}
+        from_files: dict[str, str] = {}
+        for file in keys.get("env_file") or ():
+            from_files |= file.read(self.project, own, from_files)
+        # A name without a value in ``environment`` removes the value of an env file too.
+        self.environment |= {name: value for name, value in from_files.items() if name not in written} | own
         for key in ("volumes_from", "post_start"):
             if keys.get(key):
                 self.notices.append(f"`{key}` has no effect")

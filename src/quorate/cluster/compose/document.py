@@ -8,19 +8,23 @@ Source: the Compose Specification ("Services", "Merge", "Include", "Profiles").
 
 import os
 import re
-import shlex
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import reduce
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from quorate.cluster.compose.files import Mount, Project
-from quorate.cluster.compose.text import Interpolation, Origin, Override, Text, parse_env_file, parse_yaml
+from quorate.cluster.compose import env_file, scalars
+from quorate.cluster.compose.files import Mount, Permission, Project, project_folder
+from quorate.cluster.compose.text import Interpolation, Origin, Override, Text, parse_yaml
+from quorate.common import user_files
 from quorate.errors import ConfigError, UsageError
 
 MALFORMED: Final = (ValueError, TypeError, LookupError, AttributeError)
 """The exceptions that a value of an unexpected shape causes."""
 _MAX_DEPTH: Final = 20
+_DEFAULT_NAMES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+_OVERRIDE_NAMES: Final = [f"{stem}.override.{end}" for stem in ("compose", "docker-compose") for end in ("yml", "yaml")]
 
 
 class EnvFile(NamedTuple):
@@ -29,7 +33,17 @@ class EnvFile(NamedTuple):
     path: Path
     origin: Origin
     required: bool
+    is_raw: bool
     variables: Mapping[str, str]
+
+    def read(self, project: Project, own: Mapping[str, str], earlier: Mapping[str, str]) -> dict[str, str]:
+        """Return the assignments. ``own`` is the service's ``environment``, and ``earlier`` comes from other files."""
+        if not self.required and not self.path.exists():
+            return {}
+        data, variables = project.read(self.path, self.origin, user_files.SETTINGS_BYTES), {**own, **self.variables}
+        if self.is_raw:
+            return env_file.parse_raw(data, str(self.path), variables)
+        return env_file.parse(data, str(self.path), variables, earlier)
 
 
 @dataclass
@@ -72,10 +86,10 @@ class Document:
         self.shared_files: dict[tuple[str, str], Mount] = {}
         scope = self._scope(paths[0].parent, [], _Scope(paths[0].parent, environ), Origin(str(paths[0])))
         self.profiles = set(re.findall(r"[^,\s]+", scope.variables.get("COMPOSE_PROFILES", "")))
-        contents = [self._read(path, scope, Origin("--compose")) for path in paths]
-        self.name = scope.variables.get("COMPOSE_PROJECT_NAME") or _project_name(contents, scope)
+        contents = [(content, path) for path in paths for content in self._read(path, scope, Origin("--compose"))]
+        self.name = scope.variables.get("COMPOSE_PROJECT_NAME") or _project_name([each for each, _ in contents], scope)
         scope = scope._replace(variables={**scope.variables, "COMPOSE_PROJECT_NAME": self.name})
-        for path, content in zip(paths, contents, strict=True):
+        for content, path in contents:
             self._add(content, path, scope)
         self._set_default_contexts(self.services, scope.folder)
 
@@ -91,19 +105,15 @@ class Document:
             env_files = [folder / ".env"]
         defaults: dict[str, str] = {}
         for path in env_files:
-            defaults |= parse_env_file(self._project.read_text(path, origin), str(path), outer.variables)
+            defaults |= EnvFile(path, origin, True, False, outer.variables).read(self._project, {}, defaults)
         return _Scope(folder, {**defaults, **outer.variables}, outer.depth + 1)
 
-    def _read(self, path: Path, scope: _Scope, origin: Origin) -> dict[str, Any]:
+    def _read(self, path: Path, scope: _Scope, origin: Origin) -> list[dict[str, Any]]:
+        """Return the YAML documents of a file. They are merged as separate files are."""
         if scope.depth > _MAX_DEPTH:
             raise origin.error("`extends` or `include` leads back to this line; remove the cycle")
-        content = parse_yaml(self._project.read_text(path, origin), str(path))
-        if not isinstance(content, dict) or not isinstance(content.get("services", {}), dict):
-            raise ConfigError("expected a compose file, with a mapping under `services`", str(path), 1)
-        is_version_1 = "services" not in content and any(
-            isinstance(value, dict) and "image" in value for value in content.values()
-        )
-        return {"services": content} if is_version_1 else content
+        documents = parse_yaml(self._project.read(path, origin, user_files.SETTINGS_BYTES), str(path))
+        return [_with_services(content, path) for content in documents or [None]]
 
     def _add(self, content: dict[str, Any], path: Path, scope: _Scope) -> None:
         for section, value in content.items():
@@ -128,7 +138,8 @@ class Document:
         earlier = set(self.services)
         for name in names:
             path = scope.path(name)
-            self._add(self._read(path, inner, name.origin), path, inner)
+            for content in self._read(path, inner, name.origin):
+                self._add(content, path, inner)
         self._set_default_contexts(self.services.keys() - earlier, folder)
 
     def _service(self, name: Text, content: dict[str, Any], path: Path, scope: _Scope) -> Definition:
@@ -152,7 +163,19 @@ class Document:
             path = scope.path(file)
             scope = scope._replace(folder=path.parent)
         scope = scope._replace(depth=scope.depth + 1)
-        return self._service(base_name, self._read(path, scope, base_name.origin), path, scope).merged(own)
+        contents = self._read(path, scope, base_name.origin) if file or scope.depth > _MAX_DEPTH else [content]
+        having = [each for each in contents if base_name in each.get("services", {})] or contents
+        bases = [self._service(base_name, each, path, scope) for each in having]
+        return reduce(Definition.merged, bases).merged(own)
+
+
+def _with_services(content: Any, path: Path) -> dict[str, Any]:
+    if not isinstance(content, dict) or not isinstance(content.get("services", {}), dict):
+        raise ConfigError("expected a compose file, with a mapping under `services`", str(path), 1)
+    is_version_1 = "services" not in content and any(
+        isinstance(value, dict) and "image" in value for value in content.values()
+    )
+    return {"services": content} if is_version_1 else content
 
 
 def _project_name(contents: Sequence[dict[str, Any]], scope: _Scope) -> str:
@@ -189,6 +212,8 @@ def _merge(earlier: Any, later: Any) -> Any:
         merged = dict(earlier) if isinstance(earlier, dict) else {}
         for key, value in later.items():
             merged[key] = _merge(merged.get(key), value)
+            if value == Override(None):
+                del merged[key]
         return merged
     if isinstance(earlier, list) and isinstance(later, list):
         return earlier + [item for item in later if item not in earlier]
@@ -202,7 +227,7 @@ def _normalized(key: Text, value: Any, scope: _Scope) -> Any:
     if value is None:
         return None
     if key in ("command", "entrypoint"):
-        words = [Text(word, key.origin) for word in shlex.split(value)] if isinstance(value, str) else value
+        words = [Text(word, key.origin) for word in scalars.words(value)] if isinstance(value, str) else value
         value = tuple(words)  # Use a tuple, because ``_merge`` would append a list to the earlier command.
     elif key in ("volumes", "ports") and not isinstance(value, list):
         raise TypeError(key)
@@ -250,7 +275,8 @@ def _assignments(value: Any, scope: _Scope) -> dict[str, Any]:
 def _env_file(entry: Any, scope: _Scope) -> EnvFile:
     options: Any = {"path": entry} if isinstance(entry, str) else entry
     name = options["path"]
-    return EnvFile(scope.path(name), name.origin, options.get("required") != "false", scope.variables)
+    is_raw = {None: False, "raw": True}[options.get("format")]
+    return EnvFile(scope.path(name), name.origin, options.get("required") != "false", is_raw, scope.variables)
 
 
 def _volume(entry: Any, scope: _Scope) -> tuple[str, Mount | None]:
@@ -264,12 +290,21 @@ def _volume(entry: Any, scope: _Scope) -> tuple[str, Mount | None]:
     return os.path.normpath(target), Mount(scope.path(source), origin) if is_bind else None
 
 
-def default_files() -> list[Path]:
-    """Return the files that Docker Compose reads if none is named. Raises UsageError."""
-    if listed := os.environ.get("COMPOSE_FILE"):
-        return [Path(name) for name in listed.split(os.pathsep)]
-    names = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
-    for path in filter(Path.is_file, map(Path, names)):
-        overrides = [path.with_suffix(f".override.{suffix}") for suffix in ("yml", "yaml")]
-        return [path, *filter(Path.is_file, overrides)][:2]
-    raise UsageError(f"--compose: {Path.cwd()} has none of {', '.join(names)}; name the file")
+def default_files(permissions: Collection[Permission] = ()) -> tuple[list[Path], dict[str, str]]:
+    """Return the files that Docker Compose reads if none is named, and the variables with those of ``./.env``.
+
+    Raises:
+        UsageError: There is no file, ``.env`` is invalid, or it names a file outside the project.
+    """
+    own, variables = Path(".env").absolute(), dict(os.environ)
+    project, origin = Project([project_folder(own)], permissions), Origin(str(own))
+    if own.is_file():
+        variables = EnvFile(own, origin, True, False, variables).read(project, {}, {}) | variables
+    if listed := variables.get("COMPOSE_FILE"):
+        paths = [Path(name) for name in listed.split(variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep)]
+        for path in paths if isinstance(listed, Text) else ():  # Unlike the user's variables, .env is not trusted.
+            project.check(path, origin)
+        return paths, variables
+    for path in filter(Path.is_file, map(Path, _DEFAULT_NAMES)):
+        return [path, *filter(Path.is_file, map(Path, _OVERRIDE_NAMES))][:2], variables
+    raise UsageError(f"--compose: {Path.cwd()} has none of {', '.join(_DEFAULT_NAMES)}; name the file")

@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 
 from quorate.cluster import ownership
 from quorate.cluster.compose.text import Origin
+from quorate.common import user_files
 from quorate.errors import ConfigError
 
-_MAX_BYTES: Final = 256 << 20
 _NEVER: Final = "no compose file may read it, even with --compose-allow; mount a copy of what the server needs"
 
 
@@ -55,18 +55,18 @@ class Project(NamedTuple):
         if Permission.FILES not in self.permissions and not any(map(real.is_relative_to, self.folders)):
             raise origin.error(f"{real} is outside the project; {Permission.FILES.hint}")
 
-    def read(self, path: Path, origin: Origin) -> bytes:
+    def read(self, path: Path, origin: Origin, limit: int = user_files.DATA_BYTES) -> bytes:
         """Return the content of a file that the line at ``origin`` names. Raises ConfigError."""
         self.check(path, origin)
+        if os.path.exists(path) and not os.path.isfile(path):
+            raise origin.error(f"{path} cannot be read, expected a regular file")
         try:
-            if path.stat().st_size > _MAX_BYTES or not path.is_file():
-                raise origin.error(f"{path} cannot be read, expected a regular file of at most {_MAX_BYTES >> 20} MiB")
-            return path.read_bytes()
-        except OSError as error:
-            raise origin.error(f"{path} cannot be read: {error.strerror}") from None
+            return user_files.read_bytes(path, limit)
+        except ConfigError as error:
+            raise origin.error(f"{path}: {error.reason}") from None
 
     def read_text(self, path: Path, origin: Origin) -> str:
-        return self.read(path, origin).decode("utf-8-sig", "replace")
+        return user_files.decode(self.read(path, origin, user_files.SETTINGS_BYTES), str(path), any_bytes=True)
 
 
 def project_folder(file: Path) -> Path:
@@ -166,8 +166,9 @@ class Files:
             raise MissingFileError(path)
         return source if isinstance(source, bytes) else self._project.read(source, origin)
 
-    def read_text(self, path: str) -> str:
-        return self.read(path).decode("utf-8-sig", "replace")
+    def read_text(self, path: str, *, any_bytes: bool = True) -> str:
+        """Return a file's text. The servers' own formats have no encoding, so ``any_bytes`` is the default."""
+        return user_files.decode(self.read(path), self.absolute(path), any_bytes=any_bytes)
 
     def origin(self, path: str, line: int | None) -> Origin:
         """Map a line of a file in the container to the place on this machine where the user can edit it."""

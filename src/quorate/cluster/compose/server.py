@@ -74,7 +74,7 @@ class Home:
     def write(self, name: str, content: str | bytes) -> str:
         """Write a file that only the user can read, and return its path."""
         path = Path(self.folder, name)
-        self._written[path] = content.encode() if isinstance(content, str) else content
+        self._written[path] = content.encode(errors="surrogateescape") if isinstance(content, str) else content
         path.unlink(missing_ok=True)
         self.restore()
         return str(path)
@@ -96,7 +96,9 @@ class Home:
 
     def with_files(self, member: MemberSpec, files: Mapping[str, str]) -> MemberSpec:
         """Add files that are written only if the cluster starts. ``restore`` covers them too."""
-        self._written |= {Path(self.folder, name): text.encode() for name, text in files.items()}
+        self._written |= {
+            Path(self.folder, name): text.encode(errors="surrogateescape") for name, text in files.items()
+        }
         return member._replace(files={**member.files, **files})
 
     def restore(self) -> str:

@@ -410,7 +410,9 @@ class Shell:
 
     def _write(self, word: str, text: str, append: bool = False) -> None:
         before = self._read(word) if append and self._files.is_file(word) else ""
-        self._files.mount(self._changed(word), Mount(bounded(before + text).encode(), self._origin))
+        self._files.mount(
+            self._changed(word), Mount(bounded(before + text).encode(errors="surrogateescape"), self._origin)
+        )
 
     # ---- Commands
 

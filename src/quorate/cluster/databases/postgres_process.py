@@ -4,7 +4,6 @@ The wrapper has to kill PostgreSQL's processes one by one. Each has its own sess
 all. Killing only the postmaster (the main process) would leave a paused or busy backend alive.
 """
 
-import gzip
 import json
 import os
 import pwd
@@ -22,12 +21,14 @@ from quorate.cluster.databases.wrapper import NEW, POLL_INTERVAL, Wrapper
 from quorate.cluster.services.database import CREATION, DATA
 from quorate.cluster.services.postgres import DATABASE, HBA, PENDING, Database, find
 from quorate.cluster.services.table import MemberLayout
+from quorate.common import user_files
 from quorate.common.time_units import SECOND
-from quorate.errors import UsageError
+from quorate.errors import ConfigError, UsageError
 from quorate.runtime.process import syscalls
 
 _UNPRIVILEGED: Final = 65534
 """The conventional user and group ID of the account ``nobody``, which owns no files on Linux."""
+_ENCODING_HINT: Final = ". Save the file as UTF-8, or begin it with a line such as SET client_encoding = 'GBK';"
 
 
 def check_settings(layout: MemberLayout) -> None:
@@ -122,15 +123,16 @@ class _PostgresWrapper(Wrapper):
                 server.send_signal(signal.SIGINT)
             self._wait(server, is_server=True)
         if failure:
-            raise UsageError(failure + database.init_hint)
+            is_encoding = "invalid byte sequence" in failure
+            raise UsageError(failure + (_ENCODING_HINT if is_encoding else database.init_hint))
 
     def _run_file(self, path: str, target: Sequence[str]) -> str:
         """Run a file with psql. Return an error message if that fails, and otherwise ""."""
         try:
-            script = Path(path).read_bytes()
-            script = gzip.decompress(script) if path.endswith(".gz") else script
-        except (OSError, EOFError) as error:
-            return f"the init file {path} cannot be read: {error}"
+            script = user_files.read_bytes(path, 3 * user_files.DATA_BYTES)  # A rewritten file is in hexadecimal.
+            script = user_files.gunzip(script, path) if path.endswith(".gz") else script
+        except ConfigError as error:
+            return f"the init file {error}"
         with tempfile.TemporaryFile() as errors:
             options = ["--no-psqlrc", "--set=ON_ERROR_STOP=1", "--set=VERBOSITY=terse", "--file=-"]
             if not self._status(self._start("psql", *target, *options, text=script, errors=errors.fileno())):

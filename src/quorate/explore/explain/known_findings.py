@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate import formats
+from quorate.common import user_files
+from quorate.common.text_table import printable
 from quorate.errors import UsageError
 from quorate.explore.common.data import Change, EntryKind
 from quorate.explore.common.footprints import stable_name
@@ -73,7 +75,7 @@ def accept_line(outcomes: Sequence[ExperimentOutcome]) -> str:
     if outcomes[0].assumption:
         return _assumption_line(outcomes[0].assumption)
     cause, rank = outcomes[0].cause, min(outcome.severity for outcome in outcomes).value
-    place = " ".join(cause.place.split())
+    place = _one_line(cause.place)
     return _SEPARATOR.join([f"rank {rank} at {place} #{cause.id}", *sorted(_accepted_damage(outcomes))])
 
 
@@ -89,7 +91,7 @@ def lines_of(outcome: ExperimentOutcome) -> set[str]:
 
 def _assumption_line(assumption: Assumption) -> str:
     size = [f"{assumption.seconds} s"] if assumption.seconds else []
-    return _SEPARATOR.join(["assume", assumption.anomaly.name.lower(), " ".join(assumption.subject.split()), *size])
+    return _SEPARATOR.join(["assume", assumption.anomaly.name.lower(), _one_line(assumption.subject), *size])
 
 
 def _assumes(known: Collection[str], assumption: Assumption | None) -> bool:
@@ -103,7 +105,7 @@ def _assumes(known: Collection[str], assumption: Assumption | None) -> bool:
 
 def _damage_lines(outcome: ExperimentOutcome) -> set[str]:
     cause = f"{'race of' if outcome.race else 'fault in'} {' and '.join(sorted(outcome.routes)) or outcome.app}"
-    return {" ".join(f"{outcome.severity.label} | {cause} | {item}".split()) for item in _damage(outcome)}
+    return {_one_line(f"{outcome.severity.label} | {cause} | {item}") for item in _damage(outcome)}
 
 
 def _damage(outcome: ExperimentOutcome) -> set[str]:
@@ -120,7 +122,7 @@ def _accepted_damage(outcomes: Sequence[ExperimentOutcome]) -> set[str]:
         for response in (change.entry for change in difference.responses):
             is_error = response.fields.get("status", "").startswith("5")
             damage.add("server error" if is_error else f"wrong {stable_resource(response)}")
-    return {" ".join(item.replace("|", "/").split()) for item in damage}
+    return {_one_line(item.replace("|", "/")) for item in damage}
 
 
 def _items(change: Change) -> set[str]:
@@ -128,11 +130,16 @@ def _items(change: Change) -> set[str]:
     is_response = change.entry.kind is EntryKind.RESPONSE
     columns = [] if is_response else [f".{stable_name(name) if '.' in name else name}" for name in change.columns]
     subject = f"{change.kind.value} {stable_resource(change.entry)}"
-    return {" ".join(f"{subject}{column}".split()) for column in columns or [""]}
+    return {_one_line(f"{subject}{column}") for column in columns or [""]}
+
+
+def _one_line(text: str) -> str:
+    return printable(" ".join(text.split()))
 
 
 def _has_all(known: Collection[str], lines: Iterable[str]) -> bool:
     """Return whether all lines are known. A masked secret in a known line stands for any word."""
+    known = set(map(printable, known))  # A stored line may have control characters without escapes.
     patterns = [r"\S*".join(map(re.escape, line.split(MASK))) for line in known if MASK in line]
     return all(line in known or any(re.fullmatch(pattern, line) for pattern in patterns) for line in lines)
 
@@ -140,10 +147,9 @@ def _has_all(known: Collection[str], lines: Iterable[str]) -> bool:
 def read(path: Path) -> frozenset[str]:
     """Return the lines of a file. Raises UsageError."""
     formats.check_files([path])
-    try:
-        lines = [line.strip() for line in path.read_text(encoding="utf-8-sig", errors="replace").splitlines()]
-    except OSError as error:
-        raise UsageError(f"--baseline {path}: {error.strerror}; add --update-baseline to create the file") from None
+    if not path.exists():
+        raise UsageError(f"--baseline {path}: No such file or directory; add --update-baseline to create the file")
+    lines = [line.strip() for line in user_files.read_text(path).splitlines()]
     beginnings = ("#", "doubt | ", "assume | ", *(f"{severity.label} | " for severity in Severity))
     for number, line in enumerate(lines, 1):
         if line and not line.startswith(beginnings):
@@ -154,7 +160,7 @@ def read(path: Path) -> frozenset[str]:
 def add(path: Path, lines: Iterable[str]) -> None:
     """Append lines to the file, creating it if necessary. Existing comments are kept. Raises UsageError."""
     try:
-        text = path.read_text(encoding="utf-8").rstrip("\n") if path.exists() else _HEADER
-        path.write_text("\n".join([text, *sorted(lines), ""]), encoding="utf-8", errors="replace")
-    except (OSError, UnicodeError) as error:
+        text = "\n".join(user_files.read_text(path).splitlines()).rstrip("\n") if path.exists() else _HEADER
+        path.write_text("\n".join([text, *sorted(lines), ""]), encoding="utf-8")
+    except OSError as error:
         raise UsageError(f"--baseline {path}: {error}") from None

@@ -91,9 +91,10 @@ def _containers(project: Project) -> Iterator[Mapping[str, Any]]:
 
 
 def _parse_compose(file: str, text: str) -> list[Mapping[str, Any]]:
-    services = _untagged((parse_yaml(text, file) or {}).get("services")) or {}
+    documents = [_untagged(document.get("services")) or {} for document in parse_yaml(text.encode(), file)]
     containers = [
         {key: _untagged(value) for key, value in (_untagged(container) or {}).items()}
+        for services in documents
         for container in services.values()
     ]
     return [container | {"image": Interpolation({}).apply(container.get("image"))} for container in containers]

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate import formats
-from quorate.errors import UsageError
+from quorate.common import user_files
+from quorate.errors import ConfigError, UsageError
 from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result, Verdict
 from quorate.explore.reports import text
 from quorate.explore.scenario import Scenario
@@ -114,13 +115,13 @@ def _id_of(outcome: ExperimentOutcome) -> str:
 
 def read(path: Path) -> list[EarlierFinding]:
     """Return the findings in a file, which need not exist. Raises UsageError."""
+    if not path.exists():
+        return []
     try:
-        document = json.loads(path.read_bytes())
+        document = user_files.read_json(path)
         formats.check_object(str(path), document)
         return [EarlierFinding(**finding) for finding in document["findings"]]
-    except FileNotFoundError:
-        return []
-    except (OSError, ValueError, TypeError, LookupError) as error:
+    except (ConfigError, TypeError, LookupError) as error:
         raise UsageError(f"{path}: expected the findings of an earlier search ({error}); delete the file") from None
 
 

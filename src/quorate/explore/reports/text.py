@@ -53,13 +53,13 @@ class Mark(NamedTuple):
 def finding(found: Finding, *, is_short: bool = False) -> str:
     """Return a finding, as it is printed when it is confirmed."""
     outcome = found.outcome
-    routes = [f"{route}: {', '.join(resources)}" for route, resources in damage_by_route(found).items()]
+    routes = [printable(f"{route}: {', '.join(resources)}") for route, resources in damage_by_route(found).items()]
     sections = {
         tr("Rank"): rank(found),
         tr("Assumes"): assumption_of(outcome),
         tr("Code"): blamed_place(outcome),
         tr("Routes"): "\n".join(routes) if len(routes) > 1 else "",
-        tr("Fault"): str(outcome),
+        tr("Fault"): _name(outcome),
         tr("Actions"): action_results(outcome),
         tr("Data"): "\n".join(difference_lines(outcome.difference)) if outcome.difference else "",
         tr("Check"): outcome.failure.strip(),
@@ -79,7 +79,7 @@ def doubt(number: int, doubted: Doubt) -> str:
     first, *others = doubted.outcomes
     further = " " + tr("and {count} more", count=len(others)) if others else ""
     sections = {
-        tr("Fault"): f"{first}{further}",
+        tr("Fault"): _name(first) + further,
         tr("Actions"): action_results(first),
         tr("Data"): "\n".join(_abridged(list(dict.fromkeys(map(describe, doubted.changes))), _DOUBTED_CHANGES)),
         tr("Replay"): first.replay,
@@ -106,12 +106,16 @@ def replacement_lines(found: Finding) -> list[str]:
     return lines
 
 
+def _name(outcome: ExperimentOutcome) -> str:
+    return printable(str(outcome))
+
+
 def _quoted(line: str) -> str:
     return json.dumps(line, ensure_ascii=False)
 
 
 def _block(heading: str, sections: dict[str, str]) -> str:
-    lines = [heading]
+    lines = [printable(heading)]
     for label, content in sections.items():
         if content:
             lines.append(pad(f"  {label}", _LABEL_WIDTH) + indent(content, " " * _LABEL_WIDTH)[_LABEL_WIDTH:])
@@ -166,7 +170,7 @@ def _mark_lines(mark: Mark, *, is_short: bool) -> list[str]:
         details.append(heading)
         if index == 0 and frame.code:
             details.append(f"  {shortened(frame.code, _PROSE_WIDTH)}")
-    return [f"{mark.number} {mark.sentence}", *(f"    {line}" for line in details)]
+    return [f"{mark.number} {mark.sentence}", *(f"    {printable(line)}" for line in details)]
 
 
 def _statement(event: Event) -> str:
@@ -227,9 +231,8 @@ def _blamed_route(outcome: ExperimentOutcome) -> list[str]:
 
 
 def action_results(outcome: ExperimentOutcome) -> str:
-    return ", ".join(
-        f"{action.name} {tr('reported success') if action.succeeded else tr('failed')}" for action in outcome.actions
-    )
+    results = {True: tr("reported success"), False: tr("failed")}
+    return ", ".join(f"{printable(action.name)} {results[action.succeeded]}" for action in outcome.actions)
 
 
 def comparison(difference: Difference) -> list[str]:
@@ -247,7 +250,7 @@ def comparison(difference: Difference) -> list[str]:
 def difference_lines(difference: Difference) -> list[str]:
     counts = Counter(map(describe, difference.changes))
     changes = [line if times == 1 else f"{line} {tr('({count} times)', count=times)}" for line, times in counts.items()]
-    return comparison(difference) + _abridged(changes)
+    return [*map(printable, comparison(difference)), *_abridged(changes)]
 
 
 def describe(change: Change) -> str:
@@ -257,7 +260,7 @@ def describe(change: Change) -> str:
         for name, actual, expected in contrasts(change)
     ]
     shown = "; ".join(_abridged(details)) or contents(change)
-    return f"{subject(change)}: {shown}" if shown else subject(change)
+    return printable(f"{subject(change)}: {shown}" if shown else subject(change))
 
 
 def subject(change: Change) -> str:
@@ -351,11 +354,11 @@ def step_lines(events: Sequence[Event]) -> str:
     lines = []
     for route, event in zip(routes, events, strict=True):
         sign = next(numbers) if event.role else ">" if event.fault else " "
-        start = f"{sign} {event.request:1} {pad(route, route_width)}  "
+        start = f"{sign} {event.request:1} {pad(printable(route), route_width)}  "
         step = _statement(event) + (f"  [{tr(event.fault)}]" if event.fault else "")
         if event.result:
             fits = display_width(start + step + event.result) <= _PROSE_WIDTH
-            step += ("" if fits else "\n" + " " * display_width(start)) + f"  => {event.result}"
+            step += ("" if fits else "\n" + " " * display_width(start)) + f"  => {printable(event.result)}"
         lines.append(start + step)
     return "\n".join(lines)
 
@@ -383,7 +386,7 @@ def _other_faults(result: Result) -> dict[str, list[str]]:
         return {tr("Not confirmed one by one"): [line]}
     sections = {}
     for found in findings:
-        lines = _abridged([str(outcome) for outcome in found.others])
+        lines = _abridged([_name(outcome) for outcome in found.others])
         if accept_lines(found) != accept_lines(Finding(found.number, found.outcome)):
             lines.append(tr("If all of these are harmless: {setting}", setting=acceptance(found)[0]))
         heading = tr(
@@ -419,7 +422,7 @@ def _untested(result: Result, limit: int | None) -> list[str]:
     lines = [_wrapped(gap, "  ") for gap in dict.fromkeys(result.gaps)]
     for outcomes in by_reason.values():
         reason = indent(_wrapped(tr("Reason: {reason}", reason=outcomes[0].failure)), "  ")
-        lines.append("\n".join([*_abridged([str(outcome) for outcome in outcomes], limit), reason]))
+        lines.append("\n".join([*_abridged([_name(outcome) for outcome in outcomes], limit), reason]))
     if result.untried:
         lines.append(
             tr("The search ended before {experiments} had run.", experiments=_count(result.untried, "experiment"))
@@ -433,7 +436,7 @@ def _coverage(outcomes: Sequence[ExperimentOutcome]) -> list[str]:
         verdicts[outcome.point][outcome.verdict] += 1
     longest = min(max(map(len, verdicts), default=0), VALUE_LENGTH)
     return [
-        f"{point:{longest}}  "
+        f"{printable(point):{longest}}  "
         + ", ".join(f"{counts[verdict]} {tr(verdict.value)}" for verdict in Verdict if counts[verdict])
         for point, counts in sorted(verdicts.items())
     ]
@@ -443,7 +446,7 @@ def _explained(outcomes: Sequence[ExperimentOutcome]) -> list[str]:
     items = []
     for outcome in outcomes:
         details = [outcome.failure.strip(), outcome.difference.signature if outcome.difference else "", outcome.replay]
-        items.append("\n".join([str(outcome), *(indent(detail, "  ") for detail in details if detail)]))
+        items.append("\n".join([_name(outcome), *(indent(detail, "  ") for detail in details if detail)]))
     return items
 
 

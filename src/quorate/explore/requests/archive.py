@@ -7,14 +7,14 @@ MessagePack in gzip. Most tables are the same in many snapshots, so each content
 import gzip
 import os
 import tempfile
-import zlib
 from pathlib import Path
 from typing import Any, Final
 
 import msgpack
 
 from quorate import formats
-from quorate.errors import UsageError
+from quorate.common import user_files
+from quorate.errors import ConfigError, UsageError
 from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.application.workload import Point
@@ -67,8 +67,9 @@ def write(path: Path, traffic: RecordedTraffic) -> None:
 
 def read(path: Path) -> RecordedTraffic:
     """Return the traffic in a file. Raises UsageError."""
+    packed = user_files.read_bytes(path, user_files.DATA_BYTES)
     try:
-        data = gzip.decompress(path.read_bytes())
+        data = user_files.gunzip(packed, str(path))
         found_format, *parts = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
         formats.check_version(str(path), int(found_format.removeprefix(_NAME)), _VERSION)
         fields, contents = parts
@@ -76,10 +77,10 @@ def read(path: Path) -> RecordedTraffic:
             raise ValueError(found_format)
         kinds = [_kind(kind, contents) for kind in fields["kinds"]]
         return RecordedTraffic(**fields | {"kinds": kinds})
-    except (gzip.BadGzipFile, EOFError, zlib.error, ValueError, TypeError, LookupError, AttributeError):
+    except (ValueError, TypeError, LookupError, AttributeError):
         raise UsageError(f"{path}: expected a recording from this version of quorate explore") from None
-    except OSError as error:
-        raise UsageError(f"{path}: {error.strerror}, expected the recording that a search has saved") from None
+    except ConfigError as error:
+        raise UsageError(f"{path}: expected a recording from this version of quorate explore; {error.reason}") from None
 
 
 def _kind(fields: dict[str, Any], contents: tuple[bytes, ...]) -> RequestKind:

@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
-from quorate.errors import UsageError
+from quorate.common import user_files
+from quorate.errors import ConfigError, UsageError
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.common.footprints import stable_name
 from quorate.explore.requests.forms import encoded_form
@@ -79,7 +80,7 @@ def read(path: Path, base: str) -> SavedSession:
     If ``base`` is empty, the application is the host that has got the most writing requests.
     """
     try:
-        entries = json.loads(path.read_bytes())["log"]["entries"]
+        entries = user_files.read_json(path)["log"]["entries"]
         writes = [entry["request"]["url"] for entry in entries if entry["request"]["method"] not in SAFE_METHODS]
         origins = Counter(map(_origin, writes))
         base = base.rstrip("/") or max(origins, key=origins.__getitem__, default="")
@@ -92,8 +93,8 @@ def read(path: Path, base: str) -> SavedSession:
         others = Counter(urlsplit(url).netloc.rpartition("@")[2] for url in writes if not _target(url, base))
         skipped = [f"{count} to {host}" for host, count in others.items()]
         return SavedSession(base, [_exchange(entry, base) for entry in entries], skipped)
-    except OSError as error:
-        raise UsageError(f"{path}: {error.strerror}, expected a HAR file") from None
+    except ConfigError as error:
+        raise UsageError(f"{error}; expected a HAR file") from None
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
         raise UsageError(f"{path}: expected a HAR file, but its content is invalid: {error}") from None
 

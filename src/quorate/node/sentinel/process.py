@@ -264,7 +264,7 @@ class _Process(ServerProcess):
     def read_acl_file(self) -> str:
         if not self._acl_file:
             return super().read_acl_file()
-        with open(self._acl_file, encoding="utf-8", errors="surrogateescape") as file:
+        with open(self._acl_file, encoding="utf-8-sig", errors="surrogateescape") as file:
             return file.read()
 
     def write_acl_file(self, text: str, done: SaveCallback) -> None:

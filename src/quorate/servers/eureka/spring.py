@@ -7,11 +7,12 @@ import json
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from itertools import groupby, islice
 from typing import Any, Final
 
 import yaml
 
+from quorate.common import properties, user_files
 from quorate.common.settings import JAVA_OPTIONS, Setting, from_properties
 from quorate.errors import ConfigError
 
@@ -24,10 +25,8 @@ _JSON: Final = "SPRING_APPLICATION_JSON"
 _OWN_VARIABLE: Final = re.compile(r"(?i)(eureka[._](server|client|instance)|server[._]ssl)[._]")
 """Matches the variables that can only be meant for this server."""
 _PLACEHOLDER: Final = re.compile(r"\$\{([^{}:]*)(?::((?:[^{}]|\{(?:[^{}]|\{[^{}]*\})*\})*))?\}")
-_MAVEN_TOKEN: Final = re.compile(r"(?m)(?<=[:-] )(@[\w.-]+@.*?)[ \t]*$")
+_MAVEN_TOKEN: Final = re.compile(r"(?m)(?<=[:-][ \t])(@[\w.-]+@.*?)[ \t]*(?=\r?$)")
 """A value that Maven replaces during the build. Until then it is not valid YAML."""
-_TRAILING_TAB: Final = re.compile(r"(?m)(?<=\S)[ \t]+(?=#.*$|\r?$)")
-"""White space at the end of a line or before its comment. PyYAML accepts no tab there."""
 _VALUES_MAX: Final = 10_000
 """The bound on the values of a document, and on the placeholders of a value. Both can grow exponentially."""
 
@@ -52,6 +51,11 @@ def resource_path(resource: str, classpath: str) -> str:
     if resource.startswith("classpath:"):
         return os.path.join(classpath, resource.removeprefix("classpath:").lstrip("/"))
     return re.sub(r"^file:(//)?", "", resource)
+
+
+def decode(data: bytes, path: str) -> str:
+    """Return the text of a file with properties or YAML. Raises ConfigError."""
+    return properties.decode(data, path) if path.endswith(".properties") else user_files.decode(data, path)
 
 
 class Properties:
@@ -81,14 +85,18 @@ class Properties:
         self._read = read
         self._classpath = os.path.dirname(paths[0])
         self.unread: list[Setting] = []
-        paths = self._locations("spring.config.location") or paths
-        paths = [*paths, *self._locations("spring.config.additional-location")]
-        documents = [document for path in paths for document in _documents(read(path), path)]
+        groups = self._locations("spring.config.location") or [list(same) for _, same in groupby(paths, self._place)]
+        groups += self._locations("spring.config.additional-location")
+        plain = [[document for path in group for document in _documents(read(path), path)] for group in groups]
+        documents = [document for group in plain for document in group]
         self._files = _merged(documents, ())
         # An imported file may activate profiles, and a profile may import further files.
         self._files = _merged(self._with_imports(documents, (), []), ())
         profiles = self._profiles()
-        documents += self._profile_documents(paths, profiles)
+        # A profile's file overrides only the files of its own group and of earlier ones.
+        documents = []
+        for group, own in zip(groups, plain, strict=True):
+            documents += own + self._profile_documents(group, profiles)
         self._files |= _merged(documents, profiles)
         self._files = _merged(self._with_imports(documents, profiles, self.unread), profiles)
         self.unread += filter(None, [self._config_server(), self._other_name()])
@@ -107,19 +115,27 @@ class Properties:
         found = self.get(key)
         return [name for name in map(str.strip, re.split("[,;]", found.value)) if name] if found else []
 
-    def _locations(self, key: str) -> list[str]:
-        """Return the files that a property lists, and add it to ``unread`` if a required file is missing."""
-        paths = []
-        for location in self._names(key):
-            files = _files_at(resource_path(location.removeprefix(_OPTIONAL), self._classpath))
-            if not location.startswith(_OPTIONAL) and len(files) == 1 and self._read(files[0]) is None:
-                self.unread += filter(None, [self.get(key)])
-            paths += files
-        return paths
+    def _place(self, path: str) -> tuple[bool, bool]:
+        """Return what the default files of one group have in common: their name, and whether they are packaged."""
+        return os.path.basename(path).startswith("bootstrap"), path.startswith(f"{self._classpath}/")
+
+    def _locations(self, key: str) -> list[list[str]]:
+        """Return the groups of files that a property lists, and add it to ``unread`` if a required file is missing."""
+        found = self.get(key)
+        groups = []
+        for group in found.value.split(",") if found else ():
+            paths = []
+            for location in filter(None, map(str.strip, group.split(";"))):
+                files = _files_at(resource_path(location.removeprefix(_OPTIONAL), self._classpath))
+                if not location.startswith(_OPTIONAL) and len(files) == 1 and self._read(files[0]) is None:
+                    self.unread += filter(None, [found])
+                paths += files
+            groups += [paths] if paths else []
+        return groups
 
     def _profile_documents(self, paths: Iterable[str], profiles: Sequence[str]) -> list[Document]:
         stems = dict.fromkeys(path.rpartition(".")[0] for path in paths)
-        variants = [f"{stem}-{name}{extension}" for stem in stems for name in profiles for extension in EXTENSIONS]
+        variants = [f"{stem}-{name}{extension}" for name in profiles for stem in stems for extension in EXTENSIONS]
         return [document for path in variants for document in _documents(self._read(path), path)]
 
     def _with_imports(
@@ -219,8 +235,8 @@ def _overrides(arguments: Sequence[str], variables: Mapping[str, str]) -> Iterat
     if text := variables.get(_JSON):
         try:
             # JSON allows tabs between its tokens, and YAML does not.
-            (document,) = _yaml_documents(json.dumps(json.loads(text)), _JSON)
-        except ValueError:
+            (document,) = _yaml_documents(json.dumps(json.loads(text), ensure_ascii=False), _JSON)
+        except (ValueError, RecursionError):
             raise ConfigError("expected a JSON object", _JSON) from None
         yield from (setting._replace(line=None) for setting in document.values())
     yield from _options(options, "--")
@@ -265,8 +281,7 @@ def _documents(text: str | None, path: str, extension: str = "") -> list[Documen
     if text is None:
         return []
     if not (extension or path).endswith(".properties"):
-        text = _TRAILING_TAB.sub(lambda blanks: blanks[0].replace("\t", " "), text)
-        return _yaml_documents(_MAVEN_TOKEN.sub(lambda token: json.dumps(token[1]), text), path)
+        return _yaml_documents(_MAVEN_TOKEN.sub(lambda token: json.dumps(token[1], ensure_ascii=False), text), path)
     documents, lines = [], 0
     for part in re.split(r"(?m)^[#!]---\r?$", text):
         documents.append(_document(from_properties("\n" * lines + part, path)))
@@ -277,28 +292,23 @@ def _documents(text: str | None, path: str, extension: str = "") -> list[Documen
 def _yaml_documents(text: str, path: str) -> list[Document]:
     documents = []
     try:
-        loader = yaml.SafeLoader(text)
-        while loader.check_node():
-            settings = list(islice(_flatten(loader, loader.get_node(), "", path), _VALUES_MAX + 1))
+        for root in user_files.yaml_nodes(text.encode(), path):
+            settings = list(islice(_flatten(root, "", path), _VALUES_MAX + 1))
             if len(settings) > _VALUES_MAX:
                 raise ConfigError(f"a document has more than {_VALUES_MAX} values", path)
             if any(setting.value and not setting.key for setting in settings):
                 raise ConfigError("expected keys with values, such as `server.port: 8761`", path)
             documents.append(_document(setting for setting in settings if setting.key))
-    except yaml.YAMLError as error:
-        line = error.problem_mark.line + 1 if hasattr(error, "problem_mark") else None
-        raise ConfigError(f"invalid YAML: {getattr(error, 'problem', error)}", path, line) from None
     except RecursionError:
         raise ConfigError("invalid YAML: a value contains itself", path) from None
     return documents
 
 
-def _flatten(loader: Any, node: Any, key: str, path: str) -> Iterator[Setting]:
+def _flatten(node: Any, key: str, path: str) -> Iterator[Setting]:
     """Yield the values below a YAML node. A list of scalars is one value, with commas."""
     if isinstance(node, yaml.MappingNode) and node.value:
-        loader.flatten_mapping(node)
-        for name, item in node.value:
-            yield from _flatten(loader, item, f"{key}.{name.value}".removeprefix("."), path)
+        for name, item in user_files.yaml_pairs(node, path):
+            yield from _flatten(item, f"{key}.{name.value}".removeprefix("."), path)
         return
     items = node.value if isinstance(node.value, list) else [node]
     scalars = [item.value for item in items if isinstance(item, yaml.ScalarNode) and not item.tag.endswith(":null")]

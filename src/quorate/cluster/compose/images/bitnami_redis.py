@@ -31,7 +31,7 @@ def directives(container: Container, is_sentinel: bool) -> Iterator[list[str]]:
         if value and prefix == product.upper():
             values[rest] = value
             if rest.endswith("PASSWORD_FILE"):
-                values[rest.removesuffix("_FILE")] = container.files.read_text(value).strip()
+                values[rest.removesuffix("_FILE")] = container.files.read_text(value, any_bytes=False).strip()
     master = [values.get("MASTER_HOST", product), values.get("MASTER_PORT_NUMBER", "6379")]
     if container.files.is_file(mounted := f"{folder}/{'sentinel' if is_sentinel else product}.conf"):
         yield ["include", mounted]

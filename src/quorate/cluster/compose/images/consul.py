@@ -170,7 +170,7 @@ class _Settings(sources.Settings):
             chosen = file_format or file.rpartition(".")[2]
             if chosen in ("json", "hcl") and file not in self._seen:
                 self._seen.add(file)
-                self.add_text(self._files.read_text(file), file, chosen == "json")
+                self.add_text(self._files.read_text(file, any_bytes=False), file, chosen == "json")
 
 
 def _bitnami_flags(variables: Mapping[str, str]) -> Iterator[str]:

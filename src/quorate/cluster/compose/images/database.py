@@ -1,8 +1,6 @@
 """Reads the init files of a database container: the SQL and shell scripts that set up a new database."""
 
-import gzip
 import posixpath
-import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -10,6 +8,7 @@ from quorate.cluster.compose.container import Container
 from quorate.cluster.compose.server import Home
 from quorate.cluster.compose.shell import Call, Shell
 from quorate.cluster.compose.shell_syntax import UnsupportedError
+from quorate.common import user_files
 from quorate.errors import ConfigError
 
 _INIT_FOLDER: Final = "/docker-entrypoint-initdb.d"
@@ -27,27 +26,24 @@ def first_variable(container: Container, names: Iterable[str]) -> str:
     """Return the value of the first variable in ``names`` that is set, either directly or through ``NAME_FILE``."""
     for name in names:
         if path := container.environment.get(f"{name}_FILE"):
-            return container.files.read_text(path).rstrip("\n")
+            return container.files.read_text(path, any_bytes=False).rstrip("\n")
         if value := container.environment.get(name):
             return str(value)
     return ""
 
 
 def init_scripts(
-    container: Container, database: str, from_shell: Callable[[str], Iterable[Script]], errors: str = "replace"
+    container: Container, database: str, from_shell: Callable[[str], Iterable[Script]]
 ) -> Iterator[Script]:
-    """Yield the SQL of the init files, in their order.
+    """Yield the SQL of the init files, in their order. ``from_shell`` takes the path of a shell script.
 
-    ``from_shell`` takes the path of a shell script. ``errors`` is the handler for bytes that are not UTF-8.
+    The server gets the files' own bytes, because it knows their encoding.
     """
     files = container.files
     for path in files.children(_INIT_FOLDER):
         if path.endswith((".sql", ".sql.gz")):
-            try:
-                content = gzip.decompress(files.read(path)) if path.endswith(".gz") else files.read(path)
-            except (OSError, EOFError, zlib.error) as error:
-                raise ConfigError(f"it cannot be unpacked: {error}", path, 1) from None
-            yield Script(content.decode("utf-8-sig", errors), database, path)
+            content = user_files.gunzip(files.read(path), path) if path.endswith(".gz") else files.read(path)
+            yield Script(user_files.decode(content, path, any_bytes=True), database, path)
         elif path.endswith(".sh"):
             yield from from_shell(path)
         elif path.endswith((".sql.bz2", ".sql.xz", ".sql.zst")):

@@ -19,7 +19,7 @@ from quorate.common.net.http.origin_check import HOSTS
 from quorate.errors import ConfigError
 from quorate.servers.eureka import config as configuration
 from quorate.servers.eureka.settings import peer_of
-from quorate.servers.eureka.spring import EXTENSIONS, Properties, resource_path
+from quorate.servers.eureka.spring import EXTENSIONS, Properties, decode, resource_path
 
 _BUILD_FILES: Final = ("pom.xml", "build.gradle", "build.gradle.kts")
 _DEPENDENCY: Final = re.compile(r"spring-cloud-(starter-|netflix-|starter-netflix-)eureka-server")
@@ -73,7 +73,10 @@ class Eureka(Server):
             # The image's own script passes this variable to Java.
             arguments = [*container.environment.get("JAVA_OPTS", "").split(), *arguments]
         self._properties = Properties(
-            paths, lambda path: files.read_text(path) if files.is_file(path) else None, arguments, container.environment
+            paths,
+            lambda path: decode(files.read(path), path) if files.is_file(path) else None,
+            arguments,
+            container.environment,
         )
         configuration.build(self._properties, str)  # Report errors while the service can still be left out.
 

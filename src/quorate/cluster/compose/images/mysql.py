@@ -154,7 +154,7 @@ class MySql(Server):
         if not name.isprintable():
             raise ConfigError(f"MYSQL_DATABASE is {name!r}, expected a name without control characters")
         # Preserve bytes that are not UTF-8, because a dump may contain BLOBs.
-        scripts = list(init_scripts(container, "", self._shell_script, "surrogateescape"))
+        scripts = list(init_scripts(container, "", self._shell_script))
         if path := self._settings.get("init_file"):
             scripts.insert(0, Script(container.files.read_text(path), "", path))
         if scripts:

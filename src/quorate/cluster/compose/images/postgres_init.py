@@ -46,7 +46,8 @@ def identifier(name: str) -> str:
 
 
 def _opaque(statement: str) -> str:
-    decoded = f"pg_catalog.convert_from(pg_catalog.decode('{statement.encode().hex()}', 'hex'), 'UTF8')"
+    digits = statement.encode(errors="surrogateescape").hex()
+    decoded = f"pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), pg_catalog.pg_client_encoding())"
     return rf"select {decoded} \gexec \\ "
 
 

@@ -78,7 +78,7 @@ class Redpanda(Broker):
 
     def _file(self, path: str) -> dict[str, Any]:
         files = self.container.files
-        return (parse_yaml(files.read_text(path), path) or {}) if files.is_file(path) else {}
+        return next(iter(parse_yaml(files.read(path), path)), {}) if files.is_file(path) else {}
 
     @classmethod
     def is_start(cls, call: Call) -> bool:

@@ -9,6 +9,7 @@ import stat
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from quorate.common import user_files
 from quorate.common.go_duration import parse_duration
 from quorate.common.settings import did_you_mean
 from quorate.errors import ConfigError
@@ -160,10 +161,9 @@ class Settings:
                     os.stat(file)
                     self.warnings.append(f"{file}: skipped, expected the extension .hcl or .json, or -config-format")
                     continue
-                with open(file, encoding="utf-8", errors="replace") as opened:
-                    if os.fstat(opened.fileno()).st_mode & stat.S_IROTH:
-                        self.public_files.add(file)
-                    self.add_text(opened.read(), file, chosen == "json")
+                if os.stat(file).st_mode & stat.S_IROTH:
+                    self.public_files.add(file)
+                self.add_text(user_files.read_text(file), file, chosen == "json")
         except OSError as error:
             raise ConfigError(f"cannot be read: {(error.strerror or '').lower()}", error.filename or path) from None
 

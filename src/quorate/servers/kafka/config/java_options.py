@@ -4,9 +4,10 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import unquote
 
-from quorate.common import properties
+from quorate.common import properties, user_files
 from quorate.common.security import jaas
 from quorate.common.settings import JAVA_OPTIONS, Setting
+from quorate.errors import ConfigError
 
 JAAS_FILE: Final = "java.security.auth.login.config"
 TRUST_STORE: Final = "javax.net.ssl.trustStore"
@@ -57,8 +58,7 @@ def read_jaas(found: dict[str, Setting]) -> dict[str, list[jaas.LoginModule]]:
     if path.startswith("file:"):
         path = unquote(path.removeprefix("file:").removeprefix("//"))
     try:
-        with open(path, "rb") as file:
-            data = file.read(properties.MAX_FILE_BYTES + 1)
-    except OSError as error:
-        raise setting.error(f"{path}: {(error.strerror or str(error)).lower()}") from None
+        data = user_files.read_bytes(path, properties.MAX_FILE_BYTES)
+    except ConfigError as error:
+        raise setting.error(str(error)) from None
     return jaas.parse(data, path, {name: each.value for name, each in found.items()})

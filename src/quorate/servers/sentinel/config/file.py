@@ -14,6 +14,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import NamedTuple
 
+from quorate.common import user_files
 from quorate.common.settings import IgnoredSettings, Setting
 from quorate.errors import ConfigError
 from quorate.servers.sentinel.config import directives, sentinel_directives
@@ -139,11 +140,7 @@ class ConfigFile:
     # ---- Reading
 
     def _text(self, path: str) -> str:
-        try:
-            with open(path, encoding="utf-8", errors="surrogateescape", newline="\n") as file:
-                return file.read()
-        except OSError as error:
-            raise ConfigError(f"cannot be read: {(error.strerror or str(error)).lower()}", path) from None
+        return user_files.read_text(path, user_files.DATA_BYTES, any_bytes=True)
 
     def _server_lines(self, lines: Iterable[_Line]) -> Iterator[_Line]:
         """Apply the general directives in order, and yield the ``sentinel`` directives."""

@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple, NoReturn, TypeVar
 
-from quorate.common import properties
+from quorate.common import properties, user_files
 from quorate.common.properties import parse_int
 from quorate.common.security.tls_settings import TlsSettings
 from quorate.common.settings import IgnoredSettings, Setting, closest, from_properties
@@ -122,13 +122,7 @@ def file_settings(data: bytes, file: str) -> list[Setting]:
 
 def read_file(path: str) -> bytes:
     """Return the contents of a configuration file. Raises ConfigError."""
-    try:
-        with open(path, "rb") as file:
-            return file.read(properties.MAX_FILE_BYTES + 1)
-    except OSError as error:
-        raise ConfigError(f"the file cannot be read ({error.strerror})", path) from None
-    except ValueError:
-        raise ConfigError("the file name is invalid", repr(path)) from None
+    return user_files.read_bytes(path, properties.MAX_FILE_BYTES)
 
 
 def decode_int(text: str) -> int | None:
@@ -517,7 +511,7 @@ class _Parser:
         file = os.path.join(config.data_dir, "myid")
         id_setting = self.my_id
         if self.exists(file):
-            first = self.read(file)[:64].decode("latin-1").splitlines()[:1]
+            first = user_files.decode(self.read(file), file, any_bytes=True)[:64].splitlines()[:1]
             self.at = Setting("myid", first[0].strip() if first else "", file, 1)
             if id_setting is not None and id_setting.value and parse_int(id_setting.value) != parse_int(self.at.value):
                 self.ignore(f"{file} exists and holds {self.at.value!r}", id_setting)
