@@ -1,15 +1,13 @@
 """Reads the files that users write. Every function raises ConfigError, which names the file and, if known, the line.
 
 Nothing is guessed or replaced. A UTF-8 byte order mark is dropped, and size and nesting are limited as
-docs/reference/command-line.md#files-that-you-write states.
+docs/reference/command-line.md#files-that-you-write states. The parsers are imported on demand, to keep the
+servers' start fast.
 """
 
 import io
-import json
 import os
 import re
-import tomllib
-import zlib
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -51,7 +49,8 @@ def read_stream(stream: io.BufferedIOBase, file: str, limit: int = SETTINGS_BYTE
 
 
 def gunzip(data: bytes, file: str) -> bytes:
-    import gzip  # Imported on demand, to keep the servers' start fast.
+    import gzip
+    import zlib
 
     try:
         return read_stream(gzip.GzipFile(fileobj=io.BytesIO(data)), file, DATA_BYTES)
@@ -80,6 +79,8 @@ def read_text(path: FilePath, limit: int = SETTINGS_BYTES, *, any_bytes: bool = 
 
 
 def read_toml(path: FilePath) -> dict[str, Any]:
+    import tomllib
+
     text = read_text(path)
     if _DEEP_TOML_KEY.search(text):
         raise ConfigError(TOO_DEEP, str(path))
@@ -92,6 +93,8 @@ def read_json(path: FilePath) -> Any:
 
 
 def parse_json(data: bytes, file: str) -> Any:
+    import json
+
     return _parse(json.loads, decode(data, file), "JSON", file)
 
 

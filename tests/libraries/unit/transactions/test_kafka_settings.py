@@ -104,7 +104,7 @@ def test_the_file_configures_the_participant(tmp_path: Path) -> None:
         ('security_protocol = "SASL_PLAINTEXT"\nsasl_mechanism = "OAUTHBEARER"', "sasl_oauth_token_file is missing"),
         (f'sasl_password = "{SECRET}"', "sasl_password has no effect with security_protocol PLAINTEXT"),
         ('sasl_password = "a"\nsasl_password_file = "events.password"', "sasl_password_file is also set"),
-        ('ssl_password_file = "absent"', "participants[0].ssl_password_file: {folder}/absent cannot be read"),
+        ('ssl_password_file = "absent"', "participants[0].ssl_password_file: {folder}/absent: cannot be read"),
         ("acks = 1", "participants[0].acks is not known"),
     ],
 )

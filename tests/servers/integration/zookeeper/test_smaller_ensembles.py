@@ -76,7 +76,7 @@ def test_damaged_dynamic_file(tmp_path: Path) -> None:
         file = dynamic_file(one)
         whole = file.read_text()
         file.unlink()
-        assert_refused(one, f"{file}: the file cannot be read")
+        assert_refused(one, f"{file}: cannot be read")
         for text, found in (
             ("", "makes this a standalone server"),
             (server_lines(one, two).replace(",", "\n"), "has voters 1, 2 ("),

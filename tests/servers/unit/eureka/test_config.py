@@ -213,3 +213,10 @@ def test_a_source_that_cannot_be_read_is_accepted_only_on_loopback(argument: str
 def test_a_disabled_config_server_is_not_a_source() -> None:
     arguments = ["--spring.config.import=configserver:", "--spring.cloud.config.enabled=false"]
     assert Properties(["application.yml"], lambda path: None, arguments, {}).unread == []
+
+
+def test_a_file_outside_the_jar_overrides_a_packaged_profile() -> None:
+    files = {"/jar/application-a.yml": "one: jar\ntwo: jar\n", "/config/application.yml": "one: outside\n"}
+    paths = ["/jar/application.yml", "/config/application.yml"]
+    found = Properties(paths, files.get, ["--spring.profiles.active=a"], {})
+    assert [setting and setting.value for setting in map(found.get, ("one", "two"))] == ["outside", "jar"]

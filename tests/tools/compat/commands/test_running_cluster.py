@@ -82,7 +82,7 @@ def test_closed_port_is_reported_without_retries(command: str, service: str) -> 
     [
         (["topic", "list", "--address", "nowhere"], "'nowhere' is not an address, expected HOST:PORT"),
         (["topic", "list", "--user", "alice"], "--user requires a password"),
-        (["topic", "list", "--command-config", "/nowhere"], "/nowhere: no such file or directory"),
+        (["topic", "list", "--command-config", "/nowhere"], "/nowhere: cannot be read: no such file or directory"),
         (["topic", "consume", "t", "--since", "noon"], "expected for example 10m"),
         (["topic", "consume", "t", "--last", "1", "--offset", "1"], "not allowed with"),
         (["topic", "produce", "t", "--tombstone"], "--tombstone requires --key"),

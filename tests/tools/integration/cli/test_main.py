@@ -54,7 +54,7 @@ def test_help_names_every_command() -> None:
         (["up", "--services", "kv", "--set", "kafka.a=1"], "--set kafka.a: kafka is not started"),
         (["up", "--temporary", "--data-dir", "/dev/null"], "--temporary: /dev/null exists"),
         (["sentinel"], "SENTINEL.CONF"),
-        (["zookeeper", "/dev/null/zoo.cfg"], "/dev/null/zoo.cfg: the file cannot be read (Not a directory)"),
+        (["zookeeper", "/dev/null/zoo.cfg"], "/dev/null/zoo.cfg: cannot be read: not a directory"),
         (["txn"], "ACTION"),
         (["txn", "list"], "no configuration: name a file with --config or in $QUORATE_TXN"),
         (["txn", "list", "--config", "/nowhere.toml"], "/nowhere.toml: cannot be read: no such file or directory"),

@@ -29,6 +29,7 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Load:
     """Return a function from the text of the services, and further files, to the members by container."""
     project = tmp_path / "project"
     (project / ".git").mkdir(parents=True)
+    (tmp_path / "outside.env").write_text("NAME=value\n")
     (tmp_path / "outside.conf").write_text("maxmemory 1mb\n")
     (project / "link.conf").symlink_to("../outside.conf")
     monkeypatch.delenv("COMPOSE_PROFILES", raising=False)
@@ -242,7 +243,7 @@ def test_consuls_sources_are_merged(load: Load) -> None:
     [
         ("a: {image: redis, command: /r.conf, volumes: ['../outside.conf:/r.conf']}", "", "compose.yml:2", "files"),
         ("a: {image: redis, command: /p/link.conf, volumes: ['.:/p']}", "", "compose.yml:2", "files"),
-        ("a: {image: redis, env_file: ../outside.conf}", "", "compose.yml:2", "files"),
+        ("a: {image: redis, env_file: ../outside.env}", "", "compose.yml:2", "files"),
         ("a: {image: redis, command: /r.conf, volumes: ['./f:/r.conf']}", "\nloadmodule /r.conf", "f:2", "programs"),
         ("a: {image: redis, command: --from-the-future 1}", "", "compose.yml:2", "programs"),
         (

@@ -154,7 +154,9 @@ def test_each_mechanism_uses_its_own_modules_of_the_jaas_file(tmp_path: Path) ->
 
 
 def test_unusable_jaas_file_is_an_error(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"^KAFKA_OPTS: java\.security\.auth\.login\.config: /none: no such file"):
+    with pytest.raises(
+        ConfigError, match=r"^KAFKA_OPTS: java\.security\.auth\.login\.config: /none: cannot be read: no such file"
+    ):
         read(options="-Djava.security.auth.login.config=/none")
     with pytest.raises(ConfigError, match=r"jaas\.conf:2: "):
         read(options=jaas_option(tmp_path, f"KafkaServer {{\n {PLAIN} user_a }};"))

@@ -186,7 +186,10 @@ def test_bitnami_warns_of_variables_without_effect(root: Path) -> None:
         ({**BITNAMI, "KAFKA_NODE_ID_COMMAND": "echo 1"}, "KAFKA_NODE_ID_COMMAND: commands are not run"),
         (SASL, "KAFKA_CLIENT_USERS: is missing, and the listener SASL_PLAINTEXT uses SASL"),
         ({**SASL, "KAFKA_CLIENT_USERS": "a,b"}, "KAFKA_CLIENT_PASSWORDS: has 0 passwords, expected 2"),
-        ({**SASL, "KAFKA_CLIENT_USERS_FILE": "/missing"}, "KAFKA_CLIENT_USERS_FILE: /missing: no such file"),
+        (
+            {**SASL, "KAFKA_CLIENT_USERS_FILE": "/missing"},
+            "KAFKA_CLIENT_USERS_FILE: /missing: cannot be read: no such file",
+        ),
         (TLS, "KAFKA_TLS_TYPE: a listener uses TLS, but"),
     ],
 )

@@ -703,9 +703,9 @@ def test_load_reads_the_files(tmp_path: Path) -> None:
     config = environment.load(str(path))
     assert config.my_id == 2
     assert config.data_dir == str(data)
-    with pytest.raises(ConfigError, match=r"the file cannot be read \(No such file or directory\)"):
+    with pytest.raises(ConfigError, match=r"cannot be read: no such file or directory"):
         environment.load(str(tmp_path / "absent"))
-    with pytest.raises(ConfigError, match=r"the file cannot be read \(Is a directory\)"):
+    with pytest.raises(ConfigError, match=r"cannot be read: is a directory"):
         environment.load(os.fspath(tmp_path))
 
 
