@@ -22,8 +22,8 @@ from inspect import isawaitable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from quorate.clients.awaiting import Calls, must_await
 from quorate.clients.kv.aio import Client
-from quorate.common.awaiting import Calls, must_await
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.runtime.process import fork

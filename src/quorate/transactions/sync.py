@@ -21,8 +21,8 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from quorate.clients.awaiting import refuse_coroutine
 from quorate.clients.kv.sync import Client
-from quorate.common.awaiting import refuse_coroutine
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.runtime.process import fork

@@ -19,13 +19,13 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
+from quorate.clients.awaiting import refuse_coroutine
 from quorate.clients.kv import aio
 from quorate.clients.kv.coordinator import CoordinatorClient
 from quorate.clients.kv.errors import RequestRejectedError
 from quorate.clients.kv.records import Committed, Event, Item, Key
 from quorate.clients.kv.requests import TransactMetrics
 from quorate.clients.kv.transaction import AsyncTransaction
-from quorate.common.awaiting import refuse_coroutine
 from quorate.runtime.loop_thread import LoopThread
 from quorate.servers.kv.protocol.commands import Condition, Write
 

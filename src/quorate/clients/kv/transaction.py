@@ -15,10 +15,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
+from quorate.clients.awaiting import Calls, must_await
 from quorate.clients.kv.errors import CompactedError, ConflictError
 from quorate.clients.kv.records import Item, Key, delete, key_bytes, prefix_end, put
 from quorate.clients.kv.requests import Requests
-from quorate.common.awaiting import Calls, must_await
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.servers.kv.protocol import commands

@@ -11,10 +11,10 @@ from typing import Final
 from quorate.cluster.compose.text import Interpolation, Origin, Text
 from quorate.common import user_files
 
-_SKIPPED: Final = re.compile(r"(?:\s|#.*)*+")
+_SKIPPED: Final = re.compile(r"(?>(?:\s|#.*)*)")
 _BLANKS: Final = r"[ \t\v\f\r\x85\xa0]*+"
 _NAME: Final = re.compile(rf"(?:export[ \t]+)?([\w.\[\]-]*+)[^\S\n]*+(?:([=:]){_BLANKS}|\n|\Z)")
-_VALUE: Final = re.compile(r"""(?s)(["'])((?:\\.|(?!\1)[^\\])*+)\1|(?!["'])([^\n]*)""")
+_VALUE: Final = re.compile(r"""(?s)(["'])((?>(?:\\.|(?!\1)[^\\])*))\1|(?!["'])([^\n]*)""")
 _ESCAPE: Final = re.compile(r"(?s)\\(?:0([0-3][0-7]{2})|0(\d{0,3})|(.))")
 _ESCAPED: Final = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$"}
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")

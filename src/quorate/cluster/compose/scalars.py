@@ -17,7 +17,7 @@ _TIME: Final = re.compile(
     r"(?a)(\d{4})-(\d\d?)-(\d\d?)(?:([Tt ])(\d\d?):(\d\d?):(\d\d?)(\.\d{1,9})?(Z|[-+]\d\d:\d\d)?)?"
 )
 _PIECE: Final = re.compile(
-    r"""(?s)\\(?P<escaped>.)|'(?P<single>[^']*)'|"(?P<double>(?:\\.|[^"\\])*+)"|(?P<blank>[ \t\r\n]+)"""
+    r"""(?s)\\(?P<escaped>.)|'(?P<single>[^']*)'|"(?P<double>(?>(?:\\.|[^"\\])*))"|(?P<blank>[ \t\r\n]+)"""
     r"""|(?P<end>[;&|<>])|(?P<plain>`[^`]*`|\$\([^)]*\)|[^\\'"])|(?P<unclosed>.)"""
 )
 

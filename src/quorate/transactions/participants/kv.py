@@ -15,12 +15,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from quorate.clients.awaiting import Calls, must_await
 from quorate.clients.kv.aio import Client as AsyncClient
 from quorate.clients.kv.coordinator import AsyncCoordinatorClient
 from quorate.clients.kv.errors import ConflictError, LockedError, RequestRejectedError
 from quorate.clients.kv.records import Item, PreparedIntent, delete, key_bytes, modified_at, put, version_is
 from quorate.clients.kv.sync import Client
-from quorate.common.awaiting import Calls, must_await
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.servers.kv.protocol import commands
