@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import tomli_w
 
 from quorate import formats
-from quorate.common import toml
+from quorate.common import toml, user_files
 from quorate.errors import UsageError
 from quorate.explore.explain.findings import Result
 from quorate.explore.plan.selection import Focus
@@ -70,7 +70,7 @@ def write(scenario: Path, number: int) -> Path:
 
 def read(path: Path) -> KeptFinding:
     """Return the test in a file. Raises UsageError."""
-    values = toml.load(str(path))
+    values = user_files.read_toml(str(path))
     formats.check_object(str(path), values)
     table = toml.Table(values, "", str(path))
     table.number("version", 1, 1)

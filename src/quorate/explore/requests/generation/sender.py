@@ -8,7 +8,8 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
-from quorate.errors import UsageError
+from quorate.common import user_files
+from quorate.errors import ConfigError, UsageError
 from quorate.explore.application.apps import ApplicationError, with_output
 from quorate.explore.application.idle import now
 from quorate.explore.application.reverse_proxy import WebExchange
@@ -103,10 +104,10 @@ class GeneratedRequests:
             content = bytes(response.body)
         else:
             try:
-                content = path.read_bytes()
-            except OSError as error:
+                content = user_files.read_bytes(path, user_files.DATA_BYTES)
+            except ConfigError as error:
                 expected = "expected a file, or a path such as /openapi.json"
-                raise UsageError(f"{where}: {error.strerror}, {expected}") from None
+                raise UsageError(f"{where}: {error.reason}; {expected}") from None
             if not content.startswith(codecs.BOM_UTF8):  # Schemathesis refuses that mark in JSON.
                 return path
         content = content.removeprefix(codecs.BOM_UTF8)
