@@ -60,6 +60,8 @@ traffic = "pytest tests/api"  # any command that sends HTTP requests to $WEB; or
 # check = "python invariants.py"  # your own invariant: any exit status but 0 is a finding
 
 # retry = ["POST /orders"]  # the routes or actions that a caller repeats after a failure, or true for all
+# unordered = ["POST /webhooks/*"]  # the routes or actions whose sender may deliver them late or twice
+# replicas = ["db-replica", "localhost:5433"]  # the addresses at which the apps expect a read replica
 # races = false  # do not run two actions, or two copies of a worker, at once
 # one_copy = ["worker"]  # the apps of which production runs only one copy, or true for all
 # later = true  # let time pass, for leases and due jobs; a number gives the seconds (default: 25 hours)
@@ -133,6 +135,11 @@ class Scenario:
     compose: str
     topics: Mapping[str, int]
     """The number of partitions of each topic."""
+    ordered_topics: Collection[str]
+    """The topics of which the scenario says that they have exactly one partition."""
+    replicas: Sequence[str]
+    """The host of each read replica, with its port if the primary has the same host."""
+    unordered: Sequence[str]
     build: str
     schema: str
     setup: str
@@ -181,6 +188,10 @@ class Scenario:
     def retries(self, name: str) -> bool:
         """Return whether the caller of an action or a route repeats it after a failure."""
         return _matches(name, self.retry)
+
+    def sender_of(self, name: str) -> str:
+        """Return the item of ``unordered`` that matches an action or a route, or an empty string."""
+        return next((pattern for pattern in self.unordered if _matches(name, [pattern])), "")
 
 
 def _matches(name: str, patterns: Collection[str]) -> bool:
@@ -267,7 +278,7 @@ _KEYS: Final = (
         "timeout",
     ),
     *("ignore", "accept", "outside", "one_copy", "traffic", "skip", "apps", "actions", "env", "http"),
-    *("openapi", "login", "har", "har_base", "budget"),
+    *("openapi", "login", "har", "har_base", "budget", "replicas", "unordered"),
 )
 
 
@@ -312,6 +323,9 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
         service_ports=service_ports,
         compose=compose,
         topics=_topics(top),
+        ordered_topics=[text.removesuffix(":1") for text in top.texts("topics") if text.endswith(":1")],
+        replicas=_replicas(top),
+        unordered=_requests(top, "unordered", actions, has_traffic=has_traffic),
         build=top.text("build"),
         schema=top.text("schema"),
         setup=top.text("setup"),
@@ -363,6 +377,15 @@ def _accepted(top: _Table) -> Sequence[str]:
             expected = 'a line that the report prints, such as "rank 2 at INSERT logs #5f0c1e | extra logs"'
             raise top.error("accept", expected, line)
     return top.texts("accept")
+
+
+def _replicas(top: _Table) -> list[str]:
+    for text in top.texts("replicas"):
+        host, colon, port = text.partition(":")
+        needs_port = colon or host.lower() in ("localhost", "127.0.0.1")
+        if not re.fullmatch(r"[\w.-]+", host, re.ASCII) or (needs_port and not _is_port(port)):
+            raise top.error("replicas", 'a host such as "db-replica", or an address such as "localhost:5433"', text)
+    return top.texts("replicas")
 
 
 def _outside(top: _Table) -> list[tuple[str, int]]:

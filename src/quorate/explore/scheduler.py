@@ -279,14 +279,16 @@ class Scheduler:
         """Return the most promising work. A runner stays with its recorded case, because that saves fault-free runs."""
         wants_race = self._are_races_due or not self._has_budget
         in_use = {other.case for other in self._work if other.case.is_recorded}
+        early = [entry for entry in self._queue if not entry.experiment.kind.comes_last]
+        queue = early if early or self.sources else self._queue
         for is_race in wants_race, not wants_race:
-            entries = [entry for entry in self._queue if _is_for_races(entry) == is_race]
+            entries = [entry for entry in queue if _is_for_races(entry) == is_race]
             own = [entry for entry in entries if entry.oracle.case is runner.case and runner.case.is_recorded]
             if free := own or [entry for entry in entries if entry.oracle.case not in in_use]:
                 return _best(free, runner)
             if source := next((source for source in self.sources if _is_for_races(source) == is_race), None):
                 return source
-        return _best(self._queue, runner)
+        return _best(queue, runner)
 
     async def _prepare(self, runner: Runner, source: Source) -> None:
         started_at = now()
@@ -414,4 +416,4 @@ def _resembles(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
         # A confirmation can revise the cause. That must not carry over from a false success to an honest failure.
         return wrong.cause.id, wrong.symptom, wrong.severity, all(action.succeeded for action in wrong.actions)
 
-    return evidence(outcome) == evidence(other) and outcome.assumption == other.assumption
+    return evidence(outcome) == evidence(other) and outcome.assumed == other.assumed

@@ -179,7 +179,10 @@ class Search:
     ) -> TrafficCases | None:
         scenario, selection, cases = self._scenario, self._options.selection, None
         ambient = {point for kind in replays.traffic.kinds for point in kind.ambient} if replays else set()
-        planner = Planner(scenario, surveyed, ambient, can_pass_time=runners[0].can_pass_time)
+        has_clocks = runners[0].deployment.application.clocks is not None
+        planner = Planner(
+            scenario, surveyed, ambient, can_pass_time=runners[0].can_pass_time, has_live_clocks=has_clocks
+        )
         if replays and (replays.kinds or not selection.is_narrow):
             cases = TrafficCases(replays, surveyed, planner, scenario, selection)
             self.result.gaps += cases.replay_gaps()

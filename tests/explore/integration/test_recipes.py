@@ -21,11 +21,12 @@ SLOW_BUGS = (
     "framework_django",
     "framework_sqlalchemy",
     "zookeeper_lock_left_behind",
+    "kafka_another_order",
     "kafka_processed_twice",
     "guide_tasks",
     "sql_idempotency_key",
 )
-SLOW_FIXES = (*SLOW_BUGS, "guide_outbox")
+SLOW_FIXES = (*SLOW_BUGS, "guide_outbox", "replica_lacks_order")
 """The searches that only ``make soak`` runs. CI has a quicker one with the same mechanisms."""
 LIKE_CORPUS = ("sql_check_then_act", "sql_stale_row_saved", "sql_two_schedulers")
 """The bugs that only ``make soak`` searches, because ``test_corpus`` replays one of the same kind."""
@@ -66,6 +67,12 @@ def test_a_fix_passes_the_races_that_its_scenario_turns_off(tmp_path: Path, name
     scenario = tmp_path / name
     scenario.write_text(scenario.read_text().replace(NO_RACES, ""))
     search_fix(scenario)
+
+
+@pytest.mark.compat
+def test_a_record_is_overtaken() -> None:
+    found = findings_of(RECIPES / "kafka_another_order.toml", "--jobs=1", "--replay=4d0d-00a3-b66ce2ef", FIXED="0")
+    assert found == EXPECTED["kafka_another_order"]
 
 
 def has_lines(program: Path, code: str) -> bool:

@@ -84,7 +84,8 @@ def test_a_scheduler_that_drops_overdue_jobs_is_tested_at_the_stored_time(
         return delay
 
     async def schedule(process: Process) -> None:
-        await process.get("due")  # A pause here would precede the stored time.
+        with suppress(ConnectionError):
+            await process.get("due")  # A pause here would precede the stored time.
         while True:
             with suppress(ConnectionError):
                 await process.sleep(max(0.01, await run_if_due(process)))

@@ -118,7 +118,7 @@ def test_a_web_app_with_a_slow_heartbeat_can_be_searched(real_restarts: bool, tm
     web = Program({"like": programs.read_then_write("likes")}, check_in, start_time=3)
     result = Simulation({"web": web}, "later = false").search(tmp_path, real_restarts=real_restarts)
     assert [found.outcome.symptom for found in result.findings] == ["changed likes.value"]
-    assert {outcome.point for outcome in result.outcomes} == {"web: redis SET likes"}
+    assert {outcome.point for outcome in result.outcomes} == {"web: redis GET likes", "web: redis SET likes"}
     assert not result.having(Verdict.UNDECIDED)
 
 
@@ -138,5 +138,5 @@ def test_a_process_that_joins_the_recorded_seed_is_no_part_of_a_request(tmp_path
     web = Program({"like": programs.read_then_write("likes")}, check_in)
     schema = "CREATE TABLE members (id INTEGER PRIMARY KEY, seen INTEGER)"
     result = Simulation({"web": web}, "later = false", is_recorded=True, schema=schema).search(tmp_path)
-    assert {outcome.point for outcome in result.outcomes} == {"web: redis SET likes"}
+    assert {outcome.point for outcome in result.outcomes} == {"web: redis GET likes", "web: redis SET likes"}
     assert [found.outcome.symptom for found in result.findings] == ["changed likes.value"]

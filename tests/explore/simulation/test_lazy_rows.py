@@ -54,7 +54,8 @@ def test_a_restart_may_create_the_row_when_it_recovers(tmp_path: Path) -> None:
     result = search(tmp_path, recover, "accept = ['gap | restarted_data | locks']")
     assert result.is_complete
     assert (result.findings, result.doubts) == ([], [])
-    assert {outcome.point for outcome in result.outcomes if not outcome.race} == {"web: postgres COMMIT stock"}
+    faults = {outcome.point for outcome in result.outcomes if not outcome.race and outcome.fault != "failed read"}
+    assert faults == {"web: postgres COMMIT stock"}
 
 
 @pytest.mark.parametrize(("app", "is_like_the_job"), [("web", True), ("web", False), ("worker", False)])

@@ -85,7 +85,8 @@ def test_a_competitor_that_begins_late_may_finish_during_the_pause(tmp_path: Pat
         await process.set(right=1)
 
     outcomes = Simulation({"web": Program({"copy": copy, "move": move})}, QUICK).search(tmp_path).outcomes
-    assert [outcome.verdict for outcome in outcomes if outcome.point == "web: redis GET right"] == [Verdict.WRONG]
+    races = [outcome for outcome in outcomes if outcome.race and outcome.point == "web: redis GET right"]
+    assert [outcome.verdict for outcome in races] == [Verdict.WRONG]
 
 
 def test_a_slow_poller_gets_the_time_to_overtake_its_request(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, closing, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Never
 
 from tests.explore.support.sql_server import Row, SqlConnection, SqlError, SqlServer
 from tests.explore.support.virtual_time import run_virtually
@@ -147,6 +147,15 @@ class SimulatedServers:
 
     async def save(self) -> Snapshot:
         return _snapshot(self.keys, self.sql)
+
+    async def copy(self) -> Snapshot:
+        return await self.save()
+
+    async def put_back(self, snapshot: Snapshot) -> None:
+        raise NotImplementedError("no simulated app has a replica")
+
+    async def records(self) -> Sequence[Never]:
+        return ()
 
     def relocated(self, snapshot: Snapshot) -> Snapshot:
         return snapshot

@@ -5,6 +5,7 @@ import pytest
 from quorate.explore.application.workload import OCCURRENCES, AppTraits, Point, Step, Workload
 from quorate.explore.common.footprints import Footprint
 from quorate.explore.experiments.expiry import EXPIRY
+from quorate.explore.experiments.failed_read import FAILED_READ
 from quorate.explore.experiments.failed_request import LOST_RESPONSE, REFUSAL
 from quorate.explore.experiments.kill import KILL_AFTER, KILL_BEFORE
 from quorate.explore.experiments.race import PAUSE, PAUSE_COMMIT, PAUSE_RESPONSE
@@ -43,7 +44,7 @@ def test_a_point_keeps_its_script_but_no_generated_name() -> None:
     [
         ([read("a"), read("b")], []),
         ([write("a")], FAILURES),
-        ([read("a"), write("a")], [PAUSE, *FAILURES]),
+        ([read("a"), write("a")], [PAUSE, *FAILURES, FAILED_READ]),
         ([write("a")._replace(is_transaction=True)], [PAUSE_COMMIT, *FAILURES]),
         ([write("a")._replace(in_session=True)], [*FAILURES[:2], EXPIRY, *FAILURES[2:]]),
         ([write("a")._replace(occurrence=OCCURRENCES + 1)], []),

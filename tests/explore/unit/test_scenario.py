@@ -42,6 +42,8 @@ def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
         ("quiet", "nan", "quiet: expected a positive number"),
         ("one_copy", "['wbe']", "one_copy: expected some of web, found 'wbe'"),
         ("later", "0", "later: expected true, false, or a number of seconds"),
+        ("replicas", "['localhost']", "replicas: expected a host such as"),
+        ("unordered", "['hook']", "unordered: expected"),
         ("later", "'1h'", "later: expected true, false, or a number of seconds"),
         ("later", "9999999999", "later: expected true, false, or a number of seconds"),
         ("races", "1", "races: expected true or false"),

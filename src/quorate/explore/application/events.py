@@ -62,6 +62,11 @@ class Role(Enum):
     FAULT = "{actor} is interrupted here, so the rest of its work is not done."
     FIRST_ATTEMPT = "{actor} makes this change."
     REPETITION = "{actor} makes the same change again."
+    FAILED_READ = "{actor} cannot read the data, and goes on without it."
+    STALE_READ = "{actor} reads from the replica, which lacks the latest commit."
+    LATE_CALL = "{actor} has given up this call, but it is executed now."
+    LATE_RECORD = "{actor} sends this record first, but it is handled last."
+    OLD_REQUEST = "{actor} applies a request that has arrived late or twice."
     FAILURE = "{actor} has a failure here."
     REACTION = "{actor} then writes this, which no fault-free run does."
 

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from quorate.clients.zookeeper.session import UnsentError
 from quorate.cluster.description import ClusterDescription
 from quorate.cluster.inspection.errors import AlreadyExistsError
+from quorate.cluster.inspection.kafka import Record
 from quorate.cluster.messages import MemberStatus
 from quorate.cluster.services import eureka
 from quorate.cluster.services.database import CLOCK_SHIFT
@@ -290,6 +291,14 @@ class LocalServers:
         await self._stores.keep_schemas()
         return Snapshot(await self._stores.save(), self.ports, self._clocks.unix_time() if self._clocks else 0.0)
 
+    async def copy(self) -> Snapshot:
+        """Return the committed data for ``put_back``. Unlike ``save``, this may be called during a run."""
+        return Snapshot(await self._stores.save(), self.ports)
+
+    async def records(self) -> list[Record]:
+        """Return Kafka's records of the present run, oldest first."""
+        return sorted(await self.kafka.records() if self.kafka else (), key=lambda each: (each.timestamp, each.offset))
+
     def relocated(self, snapshot: Snapshot) -> Snapshot:
         """Return the snapshot with this runner's ports in its SQL rows. Redis dumps cannot be edited in this way."""
         ports = {port: self.ports.get(variable, port) for variable, port in snapshot.ports.items()}
@@ -323,7 +332,7 @@ class LocalServers:
         await self.mark()
 
     async def put_back(self, snapshot: Snapshot) -> None:
-        """Restore a snapshot during the recording, when the sequences and the clocks must stay as they are."""
+        """Restore a snapshot during a recording or a run, when the sequences and the clocks must stay as they are."""
         await self._stores.restore(snapshot.stores, (), advances_sequences=False)
 
     async def clear_decision_logs(self) -> None:

@@ -45,6 +45,8 @@ class Injection(NamedTuple):
     """Its name in reports."""
     failure: Callable[[Exchange], Fault] | None = None
     """Creates the fault that makes the request fail. It is None for a pause, which ``Traffic.release`` ends."""
+    hold: type[kinds.Hold] = kinds.Hold
+    """The kind of the pause."""
 
 
 PAUSE: Final = Injection("paused")
@@ -91,6 +93,8 @@ class Call:
     connection: Sender | None = None
     label: str = ""
     """See ``Event.request``."""
+    replica: str = ""
+    """See ``Step.replica``."""
 
     @cached_property
     def operation(self) -> Operation:
@@ -144,6 +148,9 @@ class Trace:
     labels: RequestLabels = field(default_factory=RequestLabels)
     locators: Mapping["Tap", Locate] = field(default_factory=dict)
     """For the copies whose statements get source lines in this run, the function that finds them."""
+    on_request: Callable[[Call, Exchange], Fault | None] | None = None
+    on_response: Callable[[Call, Exchange], Fault | None] | None = None
+    """Choose a fault for the other requests of the apps, if an experiment affects more than its target."""
 
 
 class Traffic:
@@ -390,6 +397,9 @@ class Traffic:
             in_session=bool(call.tap.sessions),
             digest=_digest(call.request),
             may_be_lost=call.point.traits.may_lose(call.request, uses_sentinel=call.tap.uses_sentinel()),
+            may_take_key=is_effect and call.point.traits.may_take_key(call.request),
+            messages=call.point.traits.messages(call.request),
+            replica=call.replica,
         )
 
     def _label(self, call: Call) -> str:
@@ -485,6 +495,10 @@ class Tap(FaultPolicy):
         """Whether the process has asked for a named lock of a SQL session since it last released one."""
         self.is_stopped = False
         self.uses_sentinel: Callable[[], bool] = lambda: False
+        self.replica_of: Callable[[Sender], str] = lambda _: ""
+        """Returns the item of the scenario's ``replicas`` to which a connection leads."""
+        self.replica_polls: set[tuple[str, Footprint]] = set()
+        """See ``AppTraits.replica_polls``."""
         self._is_web_app = is_web_app
         self._calls: dict[Exchange, Call] = {}
         self._held_commits: dict[Exchange, HoldCommit] = {}
@@ -520,7 +534,11 @@ class Tap(FaultPolicy):
         call = self._calls[exchange] = self.call(exchange.service, exchange.request)
         call.can_fault, call.connection = exchange.can_fault, exchange.sender
         call.point.traits.observe(call.request)
-        return self._fault(self.traffic.before(call), exchange)
+        call.replica = self.replica_of(exchange.sender)
+        if call.replica and not call.in_request and self.traffic.is_polled(call.point):
+            self.replica_polls.add((call.replica, call.footprint))
+        fault, choose = self._fault(self.traffic.before(call), exchange), self.traffic.run.on_request
+        return fault or (choose(call, exchange) if choose and self.app and call.can_fault else None)
 
     def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
         self.sessions.note(exchange)
@@ -529,6 +547,8 @@ class Tap(FaultPolicy):
             self.committed_at = self.traffic.clock.now
         call.can_fault = exchange.can_fault
         fault = self._fault(self.traffic.after(call, outcome), exchange)
+        if not fault and self.traffic.run.on_response and self.app and call.can_fault:
+            fault = self.traffic.run.on_response(call, exchange)
         return self._held_commits.pop(exchange, None) or fault
 
     def abandoned(self, exchange: Exchange) -> None:
@@ -546,7 +566,7 @@ class Tap(FaultPolicy):
         if injection is PAUSE_COMMIT:
             self._held_commits[exchange] = HoldCommit(partial(self._executed, exchange))
             return self._held_commits[exchange]
-        hold = kinds.Hold()
+        hold = injection.hold()
         self.traffic.run.pauses.append(hold.release)
         return hold
 

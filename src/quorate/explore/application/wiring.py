@@ -4,7 +4,7 @@ import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from pathlib import Path
 from string import Template
 from typing import Final, NamedTuple
@@ -33,6 +33,7 @@ from quorate.explore.services.schema_cache import SchemaCache
 from quorate.explore.stacks.processes import with_hook
 from quorate.explore.stacks.project import SourceFiles
 from quorate.explore.stacks.sockets import inodes_of
+from quorate.faults.clients import Sender
 from quorate.faults.forwarder import Address, Forwarder
 from quorate.faults.policy import FaultPolicy
 from quorate.faults.proxy import Proxy
@@ -117,6 +118,8 @@ class Wiring:
             # The requests would otherwise go to the program that has the port, such as the developer's own app.
             if app.port and (reason := unavailable_reason(app.port, HOST)):
                 raise UsageError(f"{scenario.path}: apps.{app.name}: port {app.port}: {reason}; stop its program")
+        if scenario.replicas and self._shared.isolation is None:
+            raise UsageError(f"{scenario.path}: replicas: their addresses need a private network; omit --host-network")
         direct = self._new_network()
         for_actions = [self._new_network(), self._new_network()]
         for_apps = [{app: self._new_network() for app in scenario.apps} for _ in for_actions]
@@ -207,6 +210,8 @@ class Wiring:
             proxy = self._proxy(network, tap)
             variables = {**urls, **self._server_variables(network, proxy, tap)}
             tap.uses_sentinel = partial(self._servers.has_sentinel, proxy.reached)
+            if self._scenario.replicas:
+                tap.replica_of = lru_cache(maxsize=256)(partial(self._replica_of, network))
             for port in _MAIL_PORTS if network.is_private else ():
                 await self._serve_mail(tap, network, ANY_HOST, port)
             for server, address in internal.items():
@@ -226,6 +231,17 @@ class Wiring:
             self._cleanup.push_async_callback(process.stop)
             self.copies[entrance][app.name] = Copy(process, tap)
             self.processes[tap] = process
+
+    def _replica_of(self, network: Network, sender: Sender) -> str:
+        assert self._shared.isolation
+        address, port = network.destination_of(*sender.addresses)
+        for replica in self._scenario.replicas:
+            host, _, own_port = replica.partition(":")
+            expected = self._shared.isolation.names.address_of(host)
+            is_host = address == expected or (expected == HOST and address == "::1")
+            if is_host and own_port in ("", str(port)):
+                return replica
+        return ""
 
     def _open_fixed_port(self, app: App, network: Network, entrance: int) -> None:
         """Let commands reach a web app at its fixed port, as they do through ``$WEB``."""

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from quorate.explore.common.footprints import Footprint, stable_name, union
 from quorate.explore.common.language import tr
 from quorate.explore.services import traits_of
-from quorate.explore.services.traits import ServiceTraits
+from quorate.explore.services.traits import SentRecord, ServiceTraits
 from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request
 
@@ -112,6 +112,12 @@ class Step(NamedTuple):
     """Whether the idle app repeats this write, so that it is no part of the task."""
     may_be_lost: bool = False
     """Whether a failover can lose the write after its acknowledgement."""
+    may_take_key: bool = False
+    """See ``ServiceTraits.may_take_key``."""
+    messages: tuple[SentRecord, ...] = ()
+    """The Kafka records that the request sends."""
+    replica: str = ""
+    """The item of the scenario's ``replicas`` to which the request went."""
 
     @property
     def reads_rows(self) -> bool:
@@ -160,6 +166,8 @@ class AppTraits(NamedTuple):
     has_second_copy: bool = True
     works_in_background: bool = False
     handles_sigterm: bool = False
+    replica_polls: frozenset[tuple[str, Footprint]] = frozenset()
+    """The replicas that it reads outside requests, each with the data."""
 
 
 def effects_of(steps: Iterable[Step]) -> Counter[Point]:

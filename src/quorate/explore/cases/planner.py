@@ -24,7 +24,16 @@ def workload_of(action: Alone) -> Workload:
 class Planner:
     """Turns the actions of a survey into experiments. ``ambient`` has the statements that most requests send."""
 
-    def __init__(self, scenario: Scenario, survey: Survey, ambient: Collection[Point], *, can_pass_time: bool) -> None:
+    def __init__(
+        self,
+        scenario: Scenario,
+        survey: Survey,
+        ambient: Collection[Point],
+        *,
+        can_pass_time: bool,
+        has_live_clocks: bool,
+    ) -> None:
+        self._has_live_clocks = has_live_clocks and can_pass_time
         self._scenario = scenario
         self._survey = survey
         self._ambient = ambient
@@ -41,9 +50,25 @@ class Planner:
             return []
         return TimerProbe(oracle, writes, self._survey.start, partial(self._experiments, actions)).sources()
 
+    def _plan(self, workloads: Sequence[Workload]) -> list[Experiment]:
+        scenario, apps = self._scenario, self._survey.apps
+        return order.experiments(
+            workloads, apps, races=scenario.races, scenario=scenario, has_live_clocks=self._has_live_clocks
+        )
+
+    def faults_between(self, first: Workload, second: Workload, *, is_recorded_order: bool) -> list[Experiment]:
+        """Return the experiments besides races that need both requests. Only the recorded order can be changed."""
+        if not is_recorded_order:
+            planned = [each for each in self._plan([first, second]) if not (each.kind.reorders or each.kind.is_race)]
+        else:
+            planned = [
+                each for each in self._plan([first, second]) if each.kind.reorders and each.schedule == first.schedule
+            ]
+        return [each for each in planned if each.competitor and each.competitor not in each.schedule]
+
     def _experiments(self, actions: Sequence[Alone], timers: Sequence[Workload]) -> list[Experiment]:
         case, workloads = actions[0].oracle.case, list(map(workload_of, actions))
-        planned = order.experiments([*workloads, *timers], self._survey.apps, races=self._scenario.races)
+        planned = self._plan([*workloads, *timers])
         if not case.is_recorded:
             return planned  # A command may send several requests, and retry them, so nothing is known to be needless.
         (action,), (workload,) = actions, workloads

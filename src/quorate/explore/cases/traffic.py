@@ -16,13 +16,14 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, S
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
-from itertools import combinations, cycle, permutations, takewhile
+from itertools import combinations, cycle, permutations, product, takewhile
 from typing import Final, NamedTuple
 
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.application.workload import Workload, effects_of
+from quorate.explore.cases import sequences
 from quorate.explore.cases.planner import Planner, workload_of
 from quorate.explore.common.data import ChangeKind, DataEntry, EntryKind
 from quorate.explore.common.language import tr
@@ -247,6 +248,7 @@ class TrafficCases:
                 if has_races and candidates and self._selection.has_case(names):
                     ranked.append((2, self._pairs(candidates, names)))
             ranked += [(1, source) for source in self._contests(replayed)]
+        ranked += [(4, source) for source in self._sequences()]
         return [source for _, source in sorted(ranked, key=lambda entry: entry[0])]
 
     def _pairs(self, candidates: Iterable[Pair], names: Sequence[str]) -> Source:
@@ -352,7 +354,50 @@ class TrafficCases:
         guest = _serial_runs(guest_first[0], host_first[1], self._replayed[pair.guest.name])
         for name, runs in zip(oracle.case.actions, (host, guest), strict=True):
             oracle.case.habits[name] = oracle.case.habits[name]._replace(effects=effects_of(runs.alone.steps))
-        return Batch(oracle, list(self._planner.races(*reduction.dependent_steps(host, guest))))
+        faults = self._planner.faults_between(host.alone, guest.alone, is_recorded_order=False)
+        return Batch(oracle, [*self._planner.races(*reduction.dependent_steps(host, guest)), *faults])
+
+    def _sequences(self) -> Iterator[Source]:
+        """Yield the sources that change the order of two requests which the traffic has sent one after the other."""
+        senders = [
+            each for each in self._replayed.values() if sequences.may_be_reordered(each.workload, self._scenario)
+        ]
+        for first, second in product(senders, repeat=2):
+            names = [first.kind.name, _variant(second.kind.name, "z") if first is second else second.kind.name]
+            samples = sequences.successive(first.kind.samples, second.kind.samples)
+            if (
+                samples
+                and first.workload.footprint.conflicts_with(second.workload.footprint)
+                and self._selection.has_case(names)
+            ):
+                prepare = partial(self._reorder, dict(zip(names, (first.alone, second.alone), strict=True)), samples)
+                yield Source(", then ".join(names), prepare, set(), case_id(names))
+
+    async def _reorder(
+        self, actions: Mapping[str, Alone], samples: Iterable[tuple[Sample, Sample]], runner: Runner
+    ) -> Batch | None:
+        """Return the other orders of the first two samples that work without the requests between them, if any."""
+        if runner.has_had_fault:
+            runner.replace_processes()
+        noises, have_worked = [action.oracle.noise for action in actions.values()], False
+        for earlier, later in samples:
+            requests = dict(zip(actions, (earlier.request, later.request), strict=True))
+            oracle = Oracle(_joint_case(actions, requests, earlier.snapshot, case_id(list(actions))), noises[0].blank())
+            for noise in noises:
+                oracle.noise.adopt(noise)
+            await oracle.load(runner)
+            runs = await runner.record(tuple(actions))
+            statuses = earlier.status, later.status
+            if len(runs) < 2 or not all(map(partial(_works, must_write=True), runs, statuses)):
+                continue
+            have_worked = True
+            first, second = (run.workload._replace(schedule=run.workload.schedule[-1:]) for run in runs)
+            if experiments := self._planner.faults_between(first, second, is_recorded_order=True):
+                for run in runs:
+                    oracle.add(runner, run)
+                return Batch(oracle, experiments)
+        self._uncombined += [] if have_worked else [", then ".join(actions)]
+        return None
 
 
 def _have_met(

@@ -23,16 +23,21 @@ class FailedRequest(ExperimentKind):
                 yield Experiment(workload.schedule, REFUSAL, step)
 
     async def wait_for_consequences(self, experiment: Experiment, run: Run, *, has_failed: bool) -> None:
-        assert run.trace.hit is not None
-        deployment, sender = run.deployment, run.trace.hit.tap.name
+        await wait_for_retries(experiment, run, has_failed=has_failed)
 
-        def has_reacted() -> bool:
-            return not next(event for event in reversed(run.trace.events) if event.sender == sender).fault
 
-        # If the process has neither reacted to the error nor reported it to the caller, it may be waiting to retry.
-        if not has_failed and not deployment.scenario.quiet and not experiment.step.point.commits_offsets:
-            await deployment.wait_at_most(waits.TIMER_WAIT, has_reacted)
-        await deployment.wait_until_idle(run.settle_time + waits.BACKOFF)
+async def wait_for_retries(experiment: Experiment, run: Run, *, has_failed: bool) -> None:
+    """Wait for the application's reaction to a request that has failed."""
+    assert run.trace.hit is not None
+    deployment, sender = run.deployment, run.trace.hit.tap.name
+
+    def has_reacted() -> bool:
+        return not next(event for event in reversed(run.trace.events) if event.sender == sender).fault
+
+    # If the process has neither reacted to the error nor reported it to the caller, it may be waiting to retry.
+    if not has_failed and not deployment.scenario.quiet and not experiment.step.point.commits_offsets:
+        await deployment.wait_at_most(waits.TIMER_WAIT, has_reacted)
+    await deployment.wait_until_idle(run.settle_time + waits.BACKOFF)
 
 
 LOST_RESPONSE: Final = FailedRequest(

@@ -228,8 +228,43 @@ ADVICE: Final = {
     Anomaly.EXPIRED_LEASE: Advice(
         "A longer lease or a renewal does not prevent this, because a paused process renews nothing. Let the write "
         "itself check what was read, or the lease's owner (UPDATE ... WHERE), and test how many rows it has changed.",
-        "a-lock-used-after-its-session-ended",
+        "an-expired-lease",
         assumption="the holder of {subject} never pauses for {seconds} s",
+        lesson="optimistic",
+    ),
+    Anomaly.FAILED_READ: Advice(
+        "An error does not mean that there is no data. Let the request or the job fail, or read the data from another"
+        " source.",
+        "a-failed-read",
+        assumption="a read of {subject} never fails",
+        lesson="sentinel",
+    ),
+    Anomaly.LATE_REQUEST: Advice(
+        "A timeout does not stop a call. Give it an id, and let the receiver store that id with the effect. A "
+        "cancellation must store the id too, even if it finds nothing to cancel, so that the late call is refused.",
+        "a-late-request",
+        assumption="{subject} is never executed after its caller's timeout",
+        lesson="2pc",
+    ),
+    Anomaly.REPLICA_LAG: Advice(
+        "Read from the primary whenever a write depends on the result. If a row is missing on a replica, ask the "
+        "primary before you conclude that it does not exist.",
+        "a-lagging-replica",
+        assumption="the replica {subject} is never behind",
+        lesson="zab",
+    ),
+    Anomaly.REORDERED_RECORDS: Advice(
+        "Kafka keeps the order only within a partition. Send the records about one thing to one topic, with its id as"
+        " the key. Or give each a version, and let the consumer ignore older ones.",
+        "records-in-another-order",
+        assumption="no later record overtakes one of {subject}",
+        lesson="kafka",
+    ),
+    Anomaly.REORDERED_REQUESTS: Advice(
+        "Store the sender's version or time with the data, and ignore a request that is not newer (UPDATE ... WHERE "
+        "version < ...). Or take the request only as a hint, and fetch the present state from its sender.",
+        "webhooks-in-another-order",
+        assumption="each request to {subject} arrives once, and in order",
         lesson="optimistic",
     ),
 }
@@ -238,6 +273,8 @@ ADVICE: Final = {
 def assumption_of(outcome: ExperimentOutcome) -> str:
     """Return the assumption that a wrong outcome has broken, or an empty string."""
     broken = outcome.assumption
+    if broken and broken.anomaly is Anomaly.EXPIRED_LEASE and not broken.seconds:
+        return tr("the holder of {subject} never pauses until its lease ends", subject=broken.subject)
     return tr(ADVICE[broken.anomaly].assumption, subject=broken.subject, seconds=broken.seconds) if broken else ""
 
 

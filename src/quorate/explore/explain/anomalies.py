@@ -32,7 +32,8 @@ def explain(outcome: ExperimentOutcome, fault_free: FaultFree) -> ExperimentOutc
         anomaly, explanation = outcome.assumption.anomaly, Explanation([(write, Role.LOST)], write.point, "failover")
     events = list(outcome.events)
     marks = [(access, role) for access, role in explanation.marks if access]
-    for index, (access, role) in reversed(list(enumerate(marks))):
+    is_marked = any(event.role for event in events)  # Some experiments know their cause.
+    for index, (access, role) in reversed([] if is_marked else list(enumerate(marks))):
         events[access.at] = replace(events[access.at], role=role, is_blamed=index == 0)
     point = explanation.blamed
     place = f"{point.operation} {point.resources}".strip() if point else explanation.scope

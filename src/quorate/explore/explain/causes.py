@@ -42,6 +42,11 @@ class Anomaly(Enum):
     LOST_REDIS_WRITE = "lost write: a Redis failover takes back an acknowledged write"
     LOST_RECORD = "lost record: a Kafka failover takes back an acknowledged record"
     EXPIRED_LEASE = "expired lease: a process pauses, and then writes although another one has taken over"
+    FAILED_READ = "failed read: an app goes on as if there were no data"
+    LATE_REQUEST = "late request: a call is executed after its caller has given up"
+    REPLICA_LAG = "replica lag: a decision relies on a replica that lacks the latest commit"
+    REORDERED_RECORDS = "another order: a record overtakes an earlier one"
+    REORDERED_REQUESTS = "another order: an old request arrives late or twice, and is applied"
 
 
 class Assumption(NamedTuple):

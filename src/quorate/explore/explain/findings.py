@@ -31,7 +31,7 @@ class Verdict(Enum):
     DOUBTFUL = "doubtful"
     """The run differs from every fault-free run, and only a guess excuses that."""
     EQUIVALENT = "skipped as redundant"
-    """A kill was not run, because an error at the same step has already ended the request with the same data."""
+    """The experiment would show nothing new, as a kill after an error that has ended the request at the same step."""
     IRREGULAR = "skipped because the request is not always sent"
     """A read of background work was not paused, because the application sends it only now and then."""
     WRONG = "wrong"
@@ -112,6 +112,11 @@ class ExperimentOutcome:
         return set(map(stable_resource, [entry for entry in stored if entry.resource not in self.queues] or stored))
 
     @property
+    def assumed(self) -> Assumption | None:
+        """The assumption without its size, which depends on the step."""
+        return self.assumption and self.assumption._replace(seconds=0)
+
+    @property
     def deletion(self) -> Point | None:
         """The statement that has deleted a row which another request was using, if that is the cause."""
         operations = [event.operation for event in self.events if event.role is Role.DELETE and event.operation]
@@ -186,9 +191,9 @@ class Finding:
 
     def explains(self, outcome: ExperimentOutcome) -> bool:
         """Return whether an outcome has the same cause, and is no worse."""
-        if own := self.outcome.assumption:
-            return own == outcome.assumption and outcome.severity >= self.outcome.severity
-        is_listed = not outcome.assumption and Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity
+        if own := self.outcome.assumed:
+            return own == outcome.assumed and outcome.severity >= self.outcome.severity
+        is_listed = Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity
         has_same_cause = any(outcome.cause.id == known.cause.id for known in self.outcomes)
         return is_listed or (has_same_cause and self._is_no_worse(outcome))
 

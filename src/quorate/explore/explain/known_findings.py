@@ -72,8 +72,8 @@ class Known(NamedTuple):
 
 def accept_line(outcomes: Sequence[ExperimentOutcome]) -> str:
     """Return the item for ``accept`` that covers some wrong outcomes with one cause."""
-    if outcomes[0].assumption:
-        return _assumption_line(outcomes[0].assumption)
+    if broken := [outcome.assumption for outcome in outcomes if outcome.assumption]:
+        return _assumption_line(min(broken, key=lambda assumption: assumption.seconds))
     cause, rank = outcomes[0].cause, min(outcome.severity for outcome in outcomes).value
     place = _one_line(cause.place)
     return _SEPARATOR.join([f"rank {rank} at {place} #{cause.id}", *sorted(_accepted_damage(outcomes))])

@@ -156,6 +156,7 @@ def _traits(runner: Runner) -> dict[str, AppTraits]:
             has_second_copy=not app.one_copy and not is_plain_consumer,
             works_in_background=name in runner.profile.background_apps and not copy.tap.is_consumer,
             handles_sigterm=copy.process.handles_sigterm(),
+            replica_polls=frozenset(copy.tap.replica_polls),
         )
     return traits
 

@@ -7,7 +7,6 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from quorate.common.address import join_host_port
-from quorate.common.environment import Connection
 from quorate.explore.network.gateway import Gateway
 from quorate.explore.network.names import Names
 from quorate.explore.network.networks import HOST, Network, PrivateNetwork
@@ -76,8 +75,8 @@ class FilteredNetwork(PrivateNetwork):
     def port_of(self, real: int) -> int:
         return self._ports.port_of(real)
 
-    def destination_of(self, connection: Connection) -> Address:
-        return self._ports.destination_of(connection.peer[1], connection.local[1])
+    def destination_of(self, peer: Address, local: Address) -> Address:
+        return self._ports.destination_of(peer[1], local[1])
 
     def close(self) -> None:
         self._filter.close()

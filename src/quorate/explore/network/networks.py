@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.common.environment import Connection, Handler
+from quorate.common.environment import Handler
 from quorate.explore.network.gateway import Gateway, Handover
 from quorate.explore.network.names import Names
 from quorate.explore.network.namespaces import NAME_SERVER, Namespaces
@@ -51,9 +51,9 @@ class Network(AsyncioEnvironment):
         """Return the port under which this network's processes know a port that the kernel reports."""
         return real
 
-    def destination_of(self, connection: Connection) -> Address:
+    def destination_of(self, peer: Address, local: Address) -> Address:
         """Return the address that the client of a new connection has asked for."""
-        return connection.local
+        return local
 
     def bind(self, host: str, port: int) -> list[socket.socket]:
         """Return listening sockets for an IPv4 address or for ``ANY_HOST``. Raises OSError."""

@@ -34,7 +34,7 @@ class OutsideForwarder(Forwarder):
         self._target = HOST, 0
 
     def connected(self, connection: Connection) -> None:
-        address, port = self._network.destination_of(connection)
+        address, port = self._network.destination_of(connection.peer, connection.local)
         hosts = [*self._names.hosts_of(address), *(_LOOPBACK if ip_address(address).is_loopback else ()), address]
         allowed = [pattern.lower() for pattern, allowed_port in self._patterns if allowed_port == port]
         if matching := [host for host in hosts if any(fnmatchcase(host, pattern) for pattern in allowed)]:

@@ -12,15 +12,23 @@ from quorate.explore.experiments.failed_request import LOST_RESPONSE, REFUSAL
 from quorate.explore.experiments.kill import KILL_AFTER
 from quorate.explore.explain.findings import route_of
 from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.scenario import Scenario
 
 for _module in pkgutil.iter_modules(kinds.__path__, f"{kinds.__name__}."):
     import_module(_module.name)
 
 
-def experiments(workloads: Sequence[Workload], apps: Mapping[str, AppTraits], *, races: bool) -> list[Experiment]:
+def experiments(
+    workloads: Sequence[Workload],
+    apps: Mapping[str, AppTraits],
+    *,
+    races: bool,
+    scenario: Scenario | None = None,
+    has_live_clocks: bool = False,
+) -> list[Experiment]:
     """Return the experiments, ordered by the rank of their kinds."""
     actions = [workload for workload in workloads if not workload.is_timer]
-    surroundings = Surroundings(apps, actions, races)
+    surroundings = Surroundings(apps, actions, races, scenario, has_live_clocks)
     planned: list[Experiment] = []
     for workload in workloads:
         for kind in ExperimentKind.__subclasses__():

@@ -174,5 +174,5 @@ def _timer_limits(runner: Runner, profile: Profile, workloads: Sequence[Workload
             app=app,
             reason=tr(FIXED_CLOCK),
         )
-    yield tr("Errors of reads, and a lease that runs out while its holder is paused.")
+    yield tr("Lagging replicas and late webhooks, except for those in replicas and unordered.")
     yield tr("Several faults in one run, races of three requests, and races for the memory of one process.")

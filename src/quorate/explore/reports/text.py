@@ -193,7 +193,7 @@ def rank(found: Finding) -> str:
 
 def is_summary(found: Finding) -> bool:
     """Return whether this is the finding that summarizes all non-atomic requests. Its outcome is then one example."""
-    return found.outcome.severity is Severity.NOT_ATOMIC and not found.outcome.assumption
+    return found.outcome.severity is Severity.NOT_ATOMIC
 
 
 def damage_by_route(found: Finding) -> dict[str, list[str]]:
@@ -225,7 +225,8 @@ def _blamed_route(outcome: ExperimentOutcome) -> list[str]:
     """Return the route or the worker that has sent the blamed statement, if it is known."""
     blamed = next((event for event in outcome.events if event.is_blamed), None)
     if blamed and not blamed.request:
-        return [outcome.app] if outcome.app else []
+        is_other_app = outcome.assumption and not blamed.sender.endswith(outcome.app)
+        return [blamed.sender] if is_other_app else [outcome.app] if outcome.app else []
     starts = [event for event in outcome.events if blamed and event.request == blamed.request and not event.receiver]
     return [route_of(starts[0].sender)] if starts else outcome.routes[:1]
 

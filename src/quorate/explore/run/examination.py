@@ -29,14 +29,14 @@ from quorate.explore.common.data import ActionResult, ChangeKind, Observation
 from quorate.explore.common.language import tr
 from quorate.explore.explain import library_data
 from quorate.explore.explain.anomalies import explain
-from quorate.explore.explain.findings import ExperimentOutcome, Verdict
+from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict
 from quorate.explore.explain.known_findings import Known
 from quorate.explore.explain.ranking import severity_of
 from quorate.explore.judge.comparison import Checker
 from quorate.explore.judge.noise import stored_times
 from quorate.explore.run import liveness
 from quorate.explore.run.case import Case
-from quorate.explore.run.experiment import Experiment
+from quorate.explore.run.experiment import NEEDLESS, Experiment
 from quorate.explore.run.oracle import Oracle
 from quorate.explore.run.runner import ExperimentRun, Runner
 from quorate.explore.services.store import StoreError
@@ -126,6 +126,8 @@ class Examination:
                     return replace(self._blank, verdict=Verdict.IRREGULAR)
                 runner.replace_processes()  # An earlier fault may have ended a thread, or filled a cache.
                 snapshot = await self._run()
+            if snapshot.run.untested_reason == NEEDLESS:
+                return replace(self._blank, verdict=Verdict.EQUIVALENT)
             self._snapshots, self.stopped_at_fault = [snapshot], snapshot.run.stopped_at_fault
             if not self._is_wrong():
                 await self._look_for_stall(snapshot)
@@ -213,15 +215,16 @@ class Examination:
         verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
         duration = now() - self._started_at
         outcome = replace(self._blank, verdict=verdict, actions=actions, excuses=excuses, duration=duration)
-        outcome = replace(outcome, assumption=self.experiment.assumption)
+        outcome = replace(outcome, assumption=run.assumption)
         if difference or snapshot.failed_check:
             # Only wrong outcomes keep their events, because the captured bytes use a lot of memory.
             wrong = replace(outcome, difference=difference, failure=snapshot.failed_check or "", events=run.events)
             wrong = explain(wrong, self.oracle.fault_free(self._runner, self.experiment))
             queues = self.oracle.queues(self._runner, self.experiment)
             wrong = replace(wrong, verdict=Verdict.WRONG, severity=severity_of(wrong), queues=queues)
-            if broken := self.experiment.assumption:
-                wrong = replace(wrong, cause=wrong.cause._replace(anomaly=broken.anomaly))
+            if broken := run.assumption:
+                severity = Severity.WRONG_DATA if wrong.severity is Severity.NOT_ATOMIC else wrong.severity
+                wrong = replace(wrong, cause=wrong.cause._replace(anomaly=broken.anomaly), severity=severity)
             judged = self._known.judge(wrong)
             if judged.verdict in (Verdict.WRONG, Verdict.KNOWN):
                 return judged

@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from quorate.explore.application.traffic import PAUSE, PAUSE_COMMIT, Injection, Target
 from quorate.explore.application.workload import AppTraits, Later, Schedule, Step, Workload
@@ -13,6 +13,10 @@ from quorate.explore.common import waits
 from quorate.explore.common.footprints import Footprint
 from quorate.explore.explain.causes import Assumption
 from quorate.explore.run.run import Run
+from quorate.explore.scenario import Scenario
+
+NEEDLESS: Final = "the application does not depend on the mechanism here"
+"""The result of ``perform`` if the run has shown that the experiment does not apply. That leaves no gap."""
 
 
 class Surroundings(NamedTuple):
@@ -22,6 +26,9 @@ class Surroundings(NamedTuple):
     competitors: Sequence[Workload]
     """The workloads of the actions."""
     allows_races: bool
+    scenario: Scenario | None = None
+    has_live_clocks: bool = False
+    """Whether time can pass while the apps keep running."""
 
 
 @dataclass(frozen=True)
@@ -45,6 +52,12 @@ class ExperimentKind(ABC):
     expires_session: ClassVar[bool] = False
     fails_over: ClassVar[bool] = False
     """Whether another server takes over, which the application must then find."""
+    keeps_order: ClassVar[bool] = False
+    """Whether the competitor follows the task, so that only this order gives the right result."""
+    reorders: ClassVar[bool] = False
+    """Whether ``perform`` starts the actions itself, and no fault is injected at the step."""
+    comes_last: ClassVar[bool] = False
+    """Whether its experiments wait until all others have begun, also those of other cases."""
 
     @classmethod
     @abstractmethod
@@ -85,6 +98,8 @@ class Experiment(NamedTuple):
     """The footprint of the paused task. The race counts as tested only if the competitor conflicts with it."""
     assumption: Assumption | None = None
     """The assumption that the experiment breaks, if a team may rely on it on purpose."""
+    related: Step | None = None
+    """A further step that the kind needs, such as the one that has taken a lease."""
 
     @property
     def id(self) -> str:
@@ -121,6 +136,8 @@ class Experiment(NamedTuple):
         """
         *earlier, task = self.schedule
         endings: list[Schedule] = [(task,)]
+        if self.competitor and self.kind.keeps_order:
+            return [self.schedule, (*self.schedule, self.competitor)]
         if isinstance(task, str):
             endings.append(())
         if self.competitor:

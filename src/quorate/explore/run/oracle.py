@@ -229,7 +229,9 @@ class Oracle:
             actions = [task for task in schedule if isinstance(task, str)]
             if len(actions) == len(schedule) == 2 and (runner, schedule) not in self._backlogs:
                 backlog = await runner.record_backlog(actions)
-                alone = [self._recordings[runner, (action,)][-1].workload.steps for action in actions]
+                # An action that keeps its place in the order may never have run alone.
+                runs = [self._recordings[runner, (action,)] or self._recordings[runner, schedule] for action in actions]
+                alone = [some[-1].workload.steps for some in runs]
                 serial = [*alone[0], *self._recordings[runner, schedule][-1].workload.steps]
                 steps = backlog.workload.steps
                 has_race = _has_interleaved(steps, alone) or _has_acted_on_stale_data(steps, serial)

@@ -9,16 +9,17 @@ from typing import Final
 
 from quorate.explore.application.apps import ApplicationError, with_output
 from quorate.explore.application.deployment import Deployment
-from quorate.explore.application.events import ANY_APP
+from quorate.explore.application.events import ANY_APP, Operation, Role
 from quorate.explore.application.idle import now
 from quorate.explore.application.interface import Copy
 from quorate.explore.application.reverse_proxy import decisive_response
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.application.workload import Later, Point, effects_of
 from quorate.explore.common import waits
-from quorate.explore.common.data import ActionResult
+from quorate.explore.common.data import ActionResult, DataEntry
 from quorate.explore.common.footprints import union
 from quorate.explore.common.language import tr
+from quorate.explore.explain.causes import Assumption
 from quorate.explore.judge.noise import stored_times
 from quorate.explore.run.case import Case
 from quorate.faults.protocols.http import SAFE_METHODS
@@ -101,6 +102,10 @@ class Run:
         self.may_imitate = False
         """Whether a crash may be imitated by restoring data, and the start of a second copy by thawing it."""
         self.has_imitated_crash = self.has_killed = False
+        self.seed: Sequence[DataEntry] = ()
+        """The data before the run of an experiment."""
+        self.assumption: Assumption | None = None
+        """The assumption that the experiment has broken. Some kinds learn that only from the run."""
         self.profile = case.profile
         self.restarts = case.profile.restarts
         self._case = case
@@ -258,6 +263,14 @@ class Run:
         events = self.trace.events
         events += [replace(event, fault="resumed") for event in events if event.fault][-1:]
         self.traffic.release()
+
+    def blame(self, operation: Operation, role: Role) -> bool:
+        """Make a request the only cause that a finding shows. Return False if it has no event, as an empty poll."""
+        events = self.trace.events
+        indexes = [index for index, event in enumerate(events) if event.operation is operation]
+        for index in indexes[-1:]:
+            events[index] = replace(events[index], role=role, is_blamed=True)
+        return bool(indexes)
 
     async def terminate(self, copies: Sequence[Copy]) -> None:
         """Send SIGTERM to processes, and start them again once they have ended."""

@@ -15,6 +15,7 @@ from quorate.explore.application.workload import Later, Schedule, Task, Workload
 from quorate.explore.common import waits
 from quorate.explore.common.data import ActionResult, DataEntry, Observation
 from quorate.explore.common.footprints import union
+from quorate.explore.explain.causes import Assumption
 from quorate.explore.explain.findings import route_of
 from quorate.explore.run.case import Case, Profile
 from quorate.explore.run.experiment import Experiment
@@ -52,6 +53,7 @@ class ExperimentRun(NamedTuple):
     was_injected: bool
     stopped_at_fault: bool
     """Whether the application sent no write after the fault."""
+    assumption: Assumption | None = None
 
 
 class Runner:
@@ -353,17 +355,17 @@ class Runner:
         results = [(await run.act(str(action))).result for action in earlier]
         if experiment.step.is_heartbeat:
             results.append((await run.act(str(task))).result)
-        run.may_imitate = may_imitate
-        self._traffic.begin_task(await experiment.kind.prepare(experiment, run))
+        run.may_imitate, run.seed, run.assumption = may_imitate, self.seed, experiment.assumption
+        self._traffic.begin_task(None if experiment.kind.reorders else await experiment.kind.prepare(experiment, run))
         had_fault, self.has_had_fault = self.has_had_fault, self.has_had_fault or not experiment.kind.is_race
         with closing(run):
             if isinstance(task, Later):
                 await run.move_to(task, experiment.second_copies)
             elif experiment.step.is_heartbeat:
                 await self.deployment.wait_at_most(waits.SLOW_TIMER, lambda: run.trace.hit is not None)
-            else:
+            elif not experiment.kind.reorders:
                 run.call(task)
-            was_injected = await self._wait_for_injection(run, task)
+            was_injected = experiment.kind.reorders or await self._wait_for_injection(run, task)
             untested_reason: str | None = "the application did not send this request again"
             if was_injected:
                 untested_reason = await experiment.kind.perform(experiment, run)
@@ -379,7 +381,7 @@ class Runner:
         for caller in run.callers:
             result = caller.result._replace(is_response_ordered=experiment.step.in_request)
             results.append(await self._retried(result, has_failed))
-        return ExperimentRun(results, run.trace.events, untested_reason, was_injected, stopped_at_fault)
+        return ExperimentRun(results, run.trace.events, untested_reason, was_injected, stopped_at_fault, run.assumption)
 
     async def _wait_for_injection(self, run: Run, task: Task) -> bool:
         """Wait until the fault is injected, or the task has finished without it. Return whether it was injected."""

@@ -1,6 +1,8 @@
 """The search's support for Kafka. Its store has the committed records that a run has added to the topics."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from quorate.cluster.inspection.kafka import KafkaClient, Login, Record
@@ -8,10 +10,13 @@ from quorate.explore.common import payloads
 from quorate.explore.common.data import DataEntry, EntryKind
 from quorate.explore.common.footprints import EVERYTHING
 from quorate.explore.services.store import Store, StoreError
-from quorate.explore.services.traits import Server, ServiceTraits
+from quorate.explore.services.traits import SentRecord, Server, ServiceTraits
 from quorate.faults.protocols.kafka import KafkaRequest
 from quorate.faults.request import Request, RequestOutcome
+from quorate.servers.kafka.protocol import KafkaError, batches
 
+_DECOMPRESSED_MAX: Final = 1 << 24
+_MESSAGES_MAX: Final = 20
 _WRITES: Final = ("Produce", "EndTxn")
 _TRACING_HEADERS: Final = ("traceparent", "tracestate", "baggage", "b3", "x-b3-", "x-datadog-", "sentry-trace")
 """Headers that are not compared. A retry has a new tracing span, but it is still the same message."""
@@ -40,8 +45,22 @@ class Kafka(ServiceTraits):
     def may_lose(self, request: Request, *, uses_sentinel: bool) -> bool:
         return isinstance(request, KafkaRequest) and request.fields.get("acks") in (0, 1)
 
+    def messages(self, request: Request) -> tuple[SentRecord, ...]:
+        with suppress(KafkaError):
+            if isinstance(request, KafkaRequest) and request.operation == "Produce":
+                return tuple(islice(_produced(request), _MESSAGES_MAX))
+        return ()
+
     def touched_names(self, request: Request) -> list[str]:
         return list(request.names.get("topic", [EVERYTHING])) if request.operation in _WRITES else []
+
+
+def _produced(request: KafkaRequest) -> Iterator[SentRecord]:
+    for name, topic in zip(request.names.get("topic", ()), request.fields["topic_data"], strict=False):
+        for data in (bytes(partition["records"] or b"") for partition in topic["partition_data"]):
+            for at, batch in batches.batches(data):
+                records = batches.records(data, at, batch, _DECOMPRESSED_MAX)
+                yield from (SentRecord.of(name, record.key, record.value) for record in records)
 
 
 class KafkaStore(Store):
@@ -63,13 +82,16 @@ class KafkaStore(Store):
         self.starts = await self._end_offsets()
 
     async def read(self) -> list[DataEntry]:
-        entries = []
+        return list(map(_entry, await self.records()))
+
+    async def records(self) -> list[Record]:
+        """Return the records since ``mark``."""
+        records: list[Record] = []
         for topic, ends in (await self._end_offsets()).items():
             starts = dict.fromkeys(ends, 0) | self.starts.get(topic, {})
             if starts != ends:
-                records = await self.client.read(topic, offset=starts, limit=None, max_bytes=None)
-                entries += [_entry(record) for record in records]
-        return entries
+                records += await self.client.read(topic, offset=starts, limit=None, max_bytes=None)
+        return records
 
     async def close(self) -> None:
         self.client.close()

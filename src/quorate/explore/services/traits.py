@@ -4,6 +4,7 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
+from quorate.explore.common import payloads
 from quorate.explore.common.footprints import EVERYTHING
 from quorate.explore.network.gateway import Gateway
 from quorate.explore.services.store import Store
@@ -19,6 +20,20 @@ class Server(NamedTuple):
     variables: Mapping[str, str]
     """The environment variables that lead directly to the servers."""
     is_upstream: bool
+
+
+class SentRecord(NamedTuple):
+    """The parts of a Kafka record that show whether another one may overtake it."""
+
+    topic: str
+    key: bytes | None
+    words: frozenset[str]
+    """The words in its key and in the fields of its value. Records about the same thing share one, such as an id."""
+
+    @classmethod
+    def of(cls, topic: str, key: bytes | None, value: bytes | None) -> "SentRecord":
+        texts = payloads.fields("", [part for part in (key, value) if part]).values()
+        return cls(topic, key, frozenset(re.findall(r"[^\W_]+(?:-[^\W_]+)*", " ".join(texts))))
 
 
 class ServiceTraits:
@@ -97,6 +112,14 @@ class ServiceTraits:
 
     def observe(self, request: Request) -> None:
         """Learn from a request that has arrived at a proxy."""
+
+    def may_take_key(self, request: Request) -> bool:
+        """Return whether a request may create a key only if nobody has it, as a lock does."""
+        return False
+
+    def messages(self, request: Request) -> tuple[SentRecord, ...]:
+        """Return the records that a request sends."""
+        return ()
 
     # ---- Footprints
 

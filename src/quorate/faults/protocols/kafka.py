@@ -190,12 +190,12 @@ class KafkaAdapter(Adapter[KafkaRequest]):
                     if isinstance(item, int):
                         pairs.append((topic, str(item)))
                 else:
-                    name = self._topic(item) if field == "topic_id" else item
+                    name = self.topic_of(item) if field == "topic_id" else item
                     if name and isinstance(name, str):
                         names.setdefault(selector, []).append(name)
                         topic = name if selector == "topic" else topic
 
-    def _topic(self, topic_id: Any) -> str:
+    def topic_of(self, topic_id: Any) -> str:
         name = self._broker_topic(topic_id) if self._broker_topic else None
         return name or self._topics.get(topic_id, "")
 

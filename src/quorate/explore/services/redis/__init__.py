@@ -17,6 +17,7 @@ _UNNAMED_KEYS: Final = re.compile(
     r"KEYS|SCAN|DBSIZE|RANDOMKEY|SORT(_RO)?|Z(UNION|INTER|DIFF)STORE|GEORADIUS(BYMEMBER)?"
 )
 """Matches the Redis commands that may touch other keys than those in ``Request.names``."""
+_IF_ABSENT: Final = re.compile(rb"\r\n(?:H?SET)?NX\r\n", re.IGNORECASE)
 
 
 class Redis(ServiceTraits):
@@ -50,6 +51,9 @@ class Redis(ServiceTraits):
     def observe(self, request: Request) -> None:
         if isinstance(request, RedisRequest) and request.script:
             lua_scripts.learn(request.script)
+
+    def may_take_key(self, request: Request) -> bool:
+        return bool(request.names.get("script") or (request.capture and _IF_ABSENT.search(request.capture.sent)))
 
     def touched_names(self, request: Request) -> list[str]:
         keys = request.names["key"]

@@ -1,0 +1,175 @@
+"""A replica lags: from one commit on, the reads at its address see the data as it was before that commit.
+
+The address leads to the same server as the primary's. For each such read, the search therefore holds all other
+requests, and puts the earlier data of the read's tables in place until the server has responded.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from quorate.explore.application.events import Role
+from quorate.explore.application.interface import Snapshot
+from quorate.explore.application.traffic import Call
+from quorate.explore.application.workload import Step, Workload
+from quorate.explore.common import waits
+from quorate.explore.common.footprints import Footprint
+from quorate.explore.common.language import tr
+from quorate.explore.experiments.race import published
+from quorate.explore.explain.causes import Anomaly, Assumption
+from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.run.run import Run
+from quorate.explore.services.large_table import BASELINE
+from quorate.faults import kinds
+from quorate.faults.policy import Exchange, Fault
+
+_ASKS_FOR_LAG: Final = re.compile(
+    r"pg_last_\w*replay|replay_l(sn|ag)|gtid|_pos_wait|(replica|slave) status|^WAIT\b", re.I
+)
+"""Matches the requests that ask how far a replica has got. The server's answer shows no lag, so they end it."""
+_PREPARATIONS: Final = ("PREPARE_TRANSACTION", "XA_PREPARE")
+
+
+class ReplicaLag(ExperimentKind):
+    """Keeps a commit from the replica for the rest of its task, or for the action that follows it."""
+
+    keeps_order = True
+
+    @classmethod
+    def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
+        polls = [read for app in surroundings.apps.values() for read in app.replica_polls]
+        for index, (step, written) in enumerate(zip(workload.steps, published(workload.steps), strict=True)):
+            readers = {"": [*polls, *_replica_reads(workload.steps[index:])]}
+            readers |= {str(other.schedule[-1]): _replica_reads(other.steps) for other in surroundings.competitors}
+            for reader, reads in readers.items() if not step.is_poll else ():
+                if replicas := [replica for replica, read in reads if read.conflicts_with(written)]:
+                    assumption = Assumption(Anomaly.REPLICA_LAG, min(replicas))
+                    yield Experiment(workload.schedule, REPLICA_LAG, step, reader, assumption=assumption)
+
+    async def perform(self, experiment: Experiment, run: Run) -> str | None:
+        assert experiment.assumption is not None
+        operations = {event.operation.point.operation for event in run.trace.events if event.operation}
+        if run.deployment.servers.upstream_databases or not operations.isdisjoint(_PREPARATIONS):
+            run.resume()
+            return "the search cannot imitate a lagging replica on an upstream server, or during a two-phase commit"
+        lag = _Lag(run, experiment.assumption.subject, await run.deployment.servers.copy())
+        run.trace.on_request, run.trace.on_response = lag.hold_request, lag.hold_response
+        run.traffic.note(lag.replica, tr("falls behind"))
+        run.resume()
+        try:
+            await lag.serve()
+            if experiment.competitor and run.have_callers_ended():
+                run.call(experiment.competitor, entrance=1)
+                await lag.serve()
+        finally:
+            run.trace.on_request = run.trace.on_response = None
+        run.traffic.note(lag.replica, tr("catches up"))
+        if experiment.competitor and len(run.callers) == 1:  # The first action has waited for the replica.
+            await run.deployment.wait_until(run.have_callers_ended)
+            await run.deployment.wait_until_idle(run.quiet)
+            run.call(experiment.competitor, entrance=1)
+        return None
+
+
+def _replica_reads(steps: Sequence[Step]) -> list[tuple[str, Footprint]]:
+    return [(step.replica, step.footprint) for step in steps if step.replica]
+
+
+class _Lag:
+    """A replica that has stopped at the data in ``old``."""
+
+    def __init__(self, run: Run, replica: str, old: Snapshot) -> None:
+        self.replica = replica
+        self._run, self._old = run, old
+        self._held: list[tuple[Call, kinds.Hold]] = []
+        """The read that is next, and the requests that have arrived after it."""
+        self._response: kinds.Hold | None = None
+        self._has_ended = self._has_blamed = False
+
+    def _is_read(self, call: Call) -> bool:
+        return call.replica == self.replica and bool(call.footprint) and not (call.footprint.writes or self._has_ended)
+
+    def hold_request(self, call: Call, _: Exchange) -> Fault | None:
+        self._has_ended |= bool(_ASKS_FOR_LAG.search(call.request.text))
+        if not (self._is_read(call) or (self._held and call.footprint)) or call.request.blocking:
+            return None
+        self._held.append((call, self._hold()))
+        self._run.traffic.changed.set()
+        return self._held[-1][1]
+
+    def hold_response(self, call: Call, _: Exchange) -> Fault | None:
+        if not self._held or call is not self._held[0][0]:
+            return None
+        self._response = self._hold()
+        self._run.traffic.changed.set()
+        return self._response
+
+    def _hold(self) -> kinds.Hold:
+        hold = kinds.Hold()
+        self._run.trace.pauses.append(hold.release)
+        return hold
+
+    async def serve(self) -> None:
+        """Answer the reads until the work has ended, or until the lag has lasted for some seconds."""
+        run, deployment = self._run, self._run.deployment
+        end = deployment.clock.now + run.longest_sleep + waits.TIMER_WAIT
+
+        def is_over() -> bool:
+            has_finished = deployment.is_idle(run.longest_sleep + waits.BACKOFF) and run.have_callers_ended()
+            return has_finished or deployment.clock.now > end
+
+        while self._held or not is_over():
+            await deployment.wait_until(lambda: bool(self._held) or is_over())
+            if self._held:
+                call, hold = self._held[0]
+                if self._is_read(call):
+                    await self._answer(call, hold)
+                del self._held[0]
+                hold.release()
+            if not self._held:
+                run.trace.pauses.clear()
+
+    async def _answer(self, read: Call, hold: kinds.Hold) -> None:
+        run, deployment, servers = self._run, self._run.deployment, self._run.deployment.servers
+        # A request that is still under way must not see the old data, unless it is waiting for a lock.
+        held = {call for call, _ in self._held}
+        await deployment.wait_at_most(
+            waits.QUIET_MIN,
+            lambda: all(call in held or call.point.service != read.point.service for call in run.traffic.pending),
+        )
+        present = await servers.copy()
+        lagging = _with_old_tables(present, self._old, read)
+        if lagging == present:
+            return
+        await servers.put_back(lagging)
+        try:
+            hold.release()
+            await deployment.wait_until(lambda: read.operation.has_ended)
+        finally:
+            await servers.put_back(present)
+        if self._response:
+            self._response.release()
+        if not self._has_blamed:
+            self._has_blamed = run.blame(read.operation, Role.STALE_READ)
+
+
+def _with_old_tables(present: Snapshot, old: Snapshot, read: Call) -> Snapshot:
+    """Return the data for a read. Other tables stay as they are, because open transactions may have locks there."""
+    tables = {name for _, name in read.footprint.reads}
+
+    def is_read(store: str, name: str) -> bool:
+        is_named = name.removesuffix(BASELINE).rpartition(".")[2].lower() in tables
+        return store.startswith(read.point.service) and (
+            is_named or not (read.point.traits.is_sql and read.footprint.is_exact)
+        )
+
+    stores = {}
+    for store, contents in present.stores.items():
+        kept = {name: content for name, content in contents.items() if not is_read(store, name)}
+        stores[store] = kept | {
+            name: content for name, content in old.stores.get(store, {}).items() if is_read(store, name)
+        }
+    return present._replace(stores=stores)
+
+
+REPLICA_LAG: Final = ReplicaLag("REPLICA_LAG", "replica lag", rank=36)
