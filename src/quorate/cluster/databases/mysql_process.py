@@ -127,7 +127,8 @@ class _MySqlWrapper(Wrapper):
             paths = {"basedir": f"{links}/base", "datadir": f"{links}/{DATA}", "tmpdir": links}
             options = [f"--{name}={value}" for name, value in {**settings, **paths}.items()]
             options += ["--skip-test-db", "--skip-name-resolve", "--auth-root-socket-user=root"]
-            self._wait(self._start(script, "--no-defaults", *options))
+            # The script prints its fatal errors to standard output.
+            self._wait(self._start(script, "--no-defaults", *options, output=sys.stderr.fileno()))
 
     def _run_init_files(self, database: InitialData) -> None:
         """Run the init files as the Docker image does: as root, on a server that clients cannot reach yet."""

@@ -19,7 +19,7 @@ from typing import Final
 
 from quorate.cluster.databases.wrapper import NEW, POLL_INTERVAL, Wrapper
 from quorate.cluster.services.database import CREATION, DATA
-from quorate.cluster.services.postgres import DATABASE, HBA, PENDING, Database, find
+from quorate.cluster.services.postgres import DATABASE, HBA, IMAGE_LOCALE, PENDING, Database, find
 from quorate.cluster.services.table import MemberLayout
 from quorate.common import user_files
 from quorate.common.time_units import SECOND
@@ -93,8 +93,8 @@ class _PostgresWrapper(Wrapper):
         if self._account:
             os.chown(new, *self._account)
         data = f"-D{self._path / NEW}"
-        options = [f"--username={database.user}", "--auth=reject", "--encoding=UTF8", "--locale=C", "--no-sync"]
-        self._wait(self._start("initdb", data, *options))
+        options = [f"--username={database.user}", "--auth=reject", "--encoding=UTF8", "--no-sync"]
+        self._initdb([data, *options, "--lc-messages=C"], database.locale)
         options = ["--exit_on_error=on", "--fsync=off", "--password_encryption=scram-sha-256"]
         script = _creation_script(database).encode()
         self._wait(self._start("postgres", "--single", data, *options, DATABASE, text=script))
@@ -103,6 +103,18 @@ class _PostgresWrapper(Wrapper):
         if sync:
             self._wait(self._start("initdb", data, "--sync-only"))
         self._publish(sync)
+
+    def _initdb(self, options: Sequence[str], locale: str) -> None:
+        """Run initdb with the nearest locale that this machine and this build of PostgreSQL have."""
+        if locale == IMAGE_LOCALE:
+            # Many machines have not generated this locale. ICU brings its own data, and is usable from version 15.
+            with_icu = ["--locale=C.UTF-8", "--locale-provider=icu", "--icu-locale=en-US"]
+            for choice in ([f"--locale={locale}"], with_icu):
+                if not self._status(self._start("initdb", *options, *choice, errors=subprocess.DEVNULL)):
+                    return
+            sys.stderr.write(f"initdb has failed with {locale} and with ICU, so text will sort by code point\n")
+            locale = "C.UTF-8"
+        self._wait(self._start("initdb", *options, f"--locale={locale}"))
 
     def _run_init_files(self, database: Database, settings: Mapping[str, object]) -> None:
         """Run the init files as the Docker image does: with psql, on a server that clients cannot reach yet."""

@@ -133,7 +133,12 @@ class Wrapper(ABC):
             signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
 
     def _start(
-        self, program: str, *arguments: str, text: bytes = b"", errors: int | None = None
+        self,
+        program: str,
+        *arguments: str,
+        text: bytes = b"",
+        errors: int | None = None,
+        output: int = subprocess.DEVNULL,
     ) -> "subprocess.Popen[bytes]":
         die_with_parent, account = pdeathsig.die_with_parent(self.QUIT), self._account
 
@@ -148,7 +153,7 @@ class Wrapper(ABC):
             return subprocess.Popen(
                 [self._programs / program, *arguments],
                 stdin=source,
-                stdout=subprocess.DEVNULL,
+                stdout=output,
                 stderr=errors,
                 cwd=os.sep,
                 close_fds=False,

@@ -19,6 +19,8 @@ from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
 
 USER = DATABASE = "postgres"
+IMAGE_LOCALE = "en_US.UTF-8"
+"""The locale of the image ``postgres``."""
 HBA = "pg_hba.conf"
 PENDING = "pending.sql"
 """The file with statements, one per line, that run once before the next start."""
@@ -63,6 +65,7 @@ class Database(NamedTuple):
     """The paths of the ``.sql`` and ``.sql.gz`` files that psql runs in the new database."""
     init_hint: str = ""
     """A hint that is appended to the error message if an init file fails."""
+    locale: str = IMAGE_LOCALE
 
 
 def is_safe(name: str, value: str) -> bool:

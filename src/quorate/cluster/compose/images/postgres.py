@@ -51,7 +51,9 @@ class Postgres(Server):
                 raise ConfigError("expected POSTGRES_PASSWORD, or POSTGRES_HOST_AUTH_METHOD=trust, as the image does")
             self._trusts = True
         if self._variable("INITDB_ARGS"):
-            container.notices.append("POSTGRES_INITDB_ARGS has no effect; the encoding is UTF8, and the locale is C")
+            container.notices.append(
+                "POSTGRES_INITDB_ARGS has no effect, except that it can choose the locale C; the encoding is UTF8"
+            )
         self._settings: dict[str, tuple[str, Origin]] = {}
         if level := "logical" if "debezium" in container.image else self._variable("WAL_LEVEL"):
             self._settings["wal_level"] = level, container.origin
@@ -69,6 +71,17 @@ class Postgres(Server):
             return first_variable(self.container, [f"POSTGRES_{names[0]}"])
         prefixes = ("POSTGRESQL", "POSTGRES")
         return first_variable(self.container, (f"{prefix}_{name}" for prefix in prefixes for name in names))
+
+    def _locale(self) -> str:
+        """Return the locale with the case and the order that the container would have."""
+        words = f"--locale={self.container.environment.get('LANG', '')} {self._variable('INITDB_ARGS')}"
+        chosen: dict[str, str] = dict(re.findall(r"""--(locale|lc-collate|lc-ctype)[= ]["']?([\w.-]*)""", words))
+        default = "C" if "--no-locale" in words else chosen["locale"]
+        if chosen.get("lc-ctype", default) in ("C", "POSIX"):
+            return "C"
+        # The C library of Alpine sorts by code point in every locale.
+        is_binary = re.match(r"(C|POSIX)\b", chosen.get("lc-collate", default)) or "alpine" in self.container.image
+        return "C.UTF-8" if is_binary else postgres.IMAGE_LOCALE
 
     def _options(self, arguments: list[str]) -> Iterator[tuple[str, str]]:
         words = iter(arguments)
@@ -99,7 +112,7 @@ class Postgres(Server):
                 self._settings[name] = self._command_line.get(name, (value, container.files.origin(path, line)))
             hint = f". It ran without the rights of a superuser; {Permission.PROGRAMS.hint}"
             database = postgres.Database(ADMIN, settings=self._checked_settings(), init_hint=hint)
-        database = database._replace(init_files=write_scripts(home, texts))
+        database = database._replace(init_files=write_scripts(home, texts), locale=self._locale())
         member = home.database(int(inside), lambda port: postgres.member(home.number, home.folder, port, database))
         method = "trust" if self._trusts else "md5"  # The md5 method also accepts SCRAM passwords.
         rules = f"local all all trust\nhost all,replication {ADMIN} all reject\nhost all,replication all all {method}\n"
