@@ -1,6 +1,7 @@
 """The options of ``quorate up`` and ``quorate run`` that choose the services, their sizes, settings and addresses."""
 
 import argparse
+import os
 import re
 import socket
 import sys
@@ -9,11 +10,20 @@ from contextlib import suppress
 from typing import Any
 
 from quorate.cluster import security
-from quorate.cluster.data_dir import MAX_NODES, PORTS_SPANNED, USUAL_BASE
+from quorate.cluster.data_dir import (
+    MARKER,
+    MAX_NODES,
+    PORTS_SPANNED,
+    USUAL_BASE,
+    recorded_members,
+    recorded_ports,
+    refuse_foreign,
+)
 from quorate.cluster.description import Producer
 from quorate.cluster.services import HOST, SERVICES, default_services, eureka
 from quorate.cluster.services.database import DATABASES
 from quorate.cluster.services.table import ANY_HOST
+from quorate.cluster.uniform.kept_options import KeptOptions
 from quorate.cluster.uniform.producer import UniformCluster
 from quorate.cluster.uniform.settings import KEY, SECRET, VALUE, canonical, checked
 from quorate.common.address import is_host_port
@@ -29,6 +39,8 @@ _SERVICE_GROUPS = {
 }
 """Maps a name in ``--services`` to the services that it starts, including their dependencies."""
 _NAMES = [name for name in {**SERVICES, **_SERVICE_GROUPS} if name != eureka.NAME]
+_DEFAULT_SERVICES = ",".join(default_services())
+"""The default of ``--services``. Its identity shows that the option was not given."""
 _STANDARD_PORTS = {
     "kafka": 9092,
     "zookeeper": 2181,
@@ -65,7 +77,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--services",
         metavar="NAME[=N],…",
-        default=",".join(default_services()),
+        default=_DEFAULT_SERVICES,
         help="the services to start, each with an optional number of members (default: %(default)s); eureka "
         "starts consul, registry starts consul and zookeeper, sentinel also starts redis, and postgres, mysql "
         "and mariadb start the installed database server",
@@ -104,7 +116,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SERVICE.KEY",
         action="append",
         default=[],
-        help="drop a setting that the data folder keeps, or with security.SERVICE a table of --security",
+        help="drop a setting that the data folder keeps, or security.SERVICE, port.NAME or port-base",
     )
     parser.add_argument(
         "--security",
@@ -157,6 +169,28 @@ def add_compose_arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         help="let the file read outside its project, contact other hosts, or run programs",
     )
+
+
+def recall_services(arguments: argparse.Namespace) -> None:
+    """If the options name no services, use those of the data folder's last start. Raises UsageError."""
+    folder = arguments.data_dir
+    if arguments.services is not _DEFAULT_SERVICES or not os.path.exists(os.path.join(folder, MARKER)):
+        return
+    refuse_foreign(folder)
+    members = recorded_members(folder)
+    # A compose file is not read again unasked, because its result depends on the variables and on --compose-allow.
+    if containers := sorted(filter(None, members.values())):
+        raise UsageError(
+            f"the data folder {folder} has last started {', '.join(containers)} from a compose file; "
+            "pass --compose again, or choose other servers with --services"
+        )
+    last = {name.partition("/")[0] for name in members}
+    if proxied := last and last - {name for name, ports in recorded_ports(folder).items() if ports}:
+        raise UsageError(
+            f"the data folder {folder} has last started a proxy for {', '.join(sorted(proxied))}; "
+            "pass --upstream again, or choose other servers with --services"
+        )
+    arguments.services = ",".join(KeptOptions(folder).services or sorted(last)) or _DEFAULT_SERVICES
 
 
 def producers(arguments: argparse.Namespace) -> list[Producer]:

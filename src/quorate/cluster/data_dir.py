@@ -3,7 +3,7 @@
 Layout, version 4::
 
     quorate.json     the marker: the layout version, the ensembles' ports, and the members of the last start
-    settings.json    the values of ``--set`` and ``--security`` (``uniform.kept_options``)
+    settings.json    the services, the chosen ports, ``--set`` and ``--security`` (``uniform.kept_options``)
     cluster.key      the key with which members authenticate each other
     redis.password   the generated password for ``--bind`` (``uniform.redis_password``)
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
@@ -203,7 +203,8 @@ class DataFolder:
             reason = None if port in pinned else unavailable_reason(port, HOST, self.options.bind)
             reason = "it is also given with --port" if ports.count(port) > 1 else reason
             if reason:
-                raise UsageError(f"port {port} of --port-base {base} is unavailable: {reason}")
+                way_out = "free it, choose another base, or pass --unset port-base"
+                raise UsageError(f"port {port} of --port-base {base} is unavailable: {reason}; {way_out}")
         return []
 
     def _counts(self, nodes: int | None, sizes: Mapping[str, int | None]) -> dict[str, int]:

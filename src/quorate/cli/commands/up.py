@@ -91,9 +91,10 @@ def run(arguments: argparse.Namespace) -> int:
         if release is not None:
             release(os.path.join(arguments.data_dir, SUPERVISOR_LOG))
 
-    description = _describe(arguments)
     if arguments.adopt:
         adopt(arguments.data_dir)
+    up_options.recall_services(arguments)
+    description = _describe(arguments)
     return start.run(description, ready, repeat_table=sys.stderr.isatty() and not arguments.detach)
 
 

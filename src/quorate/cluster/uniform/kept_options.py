@@ -1,7 +1,7 @@
-"""The values of ``--set`` and ``--security`` that a data folder keeps for its later starts.
+"""The services, the chosen ports, and the values of ``--set`` and ``--security`` that a data folder keeps.
 
-They are kept because a restart without them could delete data or leave a port unprotected. ``--bind``, ``--faults`` and
-``--no-safeguards`` are not kept, because a start without them is the safer one.
+A restart without them could delete data, leave a port unprotected, or move it away from its clients. ``--bind``,
+``--faults`` and ``--no-safeguards`` are not kept, because a start without them is the safer one.
 """
 
 import json
@@ -17,6 +17,8 @@ from quorate.runtime.disk.atomic_write import replace
 
 FILE = "settings.json"
 _SECURITY = "security."
+_PORT = "port."
+_PORT_BASE = "port-base"
 
 
 class KeptOptions:
@@ -25,12 +27,18 @@ class KeptOptions:
     Attributes:
         settings: The values of ``--set``, by ``SERVICE.KEY``.
         security: The tables of ``--security``, by service.
+        services: The names with which ``--services`` starts what was asked for last.
+        ports: The values of ``--port``, as in ``UniformCluster``.
+        port_base: The value of ``--port-base``, or None.
     """
 
     def __init__(self, folder: str) -> None:
         self.path = os.path.join(folder, FILE)
         self.settings: dict[str, str] = {}
         self.security: dict[str, Any] = {}
+        self.services: list[str] = []
+        self.ports: dict[str, int] = {}
+        self.port_base: int | None = None
         if os.path.exists(os.path.join(folder, MARKER)) and os.path.lexists(self.path):
             self._read()
         self._stored = self._text()
@@ -41,6 +49,9 @@ class KeptOptions:
                 found = json.load(file)
             formats.check_object(self.path, found)
             self.security = {**found["security"]}
+            self.services = [str(name) for name in found.get("services", ())]
+            self.ports = {name: _port(port) for name, port in found.get("ports", {}).items()}
+            self.port_base = _port(found["port_base"]) if found.get("port_base") else None
             for name, value in found["set"].items():
                 service, _, key = name.partition(".")
                 service, key = checked(service, key, value)
@@ -62,6 +73,10 @@ class KeptOptions:
         for name in names:
             if name.startswith(_SECURITY):
                 dropped = self.security.pop(name.removeprefix(_SECURITY), None)
+            elif name.startswith(_PORT):
+                dropped = self._drop_ports(name.removeprefix(_PORT)) or None
+            elif name == _PORT_BASE:
+                dropped, self.port_base = self.port_base, None
             else:
                 service, _, key = name.partition(".")
                 dropped = self.settings.pop(".".join(canonical(service, key)), None)
@@ -77,6 +92,17 @@ class KeptOptions:
         self.settings |= overrides
         self.security |= security
         return f"kept in {self.path}, until --set or --unset: {', '.join(older)}\n" if older else ""
+
+    def choose_ports(self, ports: Mapping[str, int], base: int | None) -> None:
+        """Add the ports of this start. A new base replaces all earlier choices."""
+        if base is not None:
+            self.ports, self.port_base = {}, base
+        for name in ports:
+            self._drop_ports(name)
+        self.ports |= ports
+
+    def _drop_ports(self, name: str) -> list[int]:
+        return [self.ports.pop(key) for key in list(self.ports) if name in (key, key.partition("/")[0])]
 
     def by_service(self) -> dict[str, dict[str, str]]:
         """Return the settings by service and key."""
@@ -95,4 +121,11 @@ class KeptOptions:
                 raise UsageError(f"{self.path} cannot be written: {error.strerror}") from None
 
     def _text(self) -> str:
-        return json.dumps({"set": self.settings, "security": self.security}, indent=2) + "\n"
+        chosen = {"services": self.services, "ports": self.ports, "port_base": self.port_base}
+        return json.dumps({"set": self.settings, "security": self.security, **chosen}, indent=2) + "\n"
+
+
+def _port(found: object) -> int:
+    if type(found) is not int or not 0 < found < 1 << 16:
+        raise ValueError(found)
+    return found

@@ -80,7 +80,11 @@ class UniformCluster(NamedTuple):
         folder.options = options
         preferred_base = USUAL_BASE if description.parent is None else None
         sizes = {name: self.sizes.get(name) for name in self.services}
-        changes = folder.choose_ports(self.nodes, self.port_base, preferred_base, sizes=sizes, fixed=self.ports)
+        kept.services = ["mariadb" if name == "mysql" and self.mariadb else name for name in started]
+        kept.choose_ports(self.ports, self.port_base)
+        endpoints = {endpoint for name in self.services for endpoint in SERVICES[name].endpoints}
+        fixed = {name: port for name, port in kept.ports.items() if name.partition("/")[0] in endpoints}
+        changes = folder.choose_ports(self.nodes, kept.port_base, preferred_base, sizes=sizes, fixed=fixed)
         for name in filter(options.settings.get, started):
             from quorate.cluster.uniform import validate_settings
 

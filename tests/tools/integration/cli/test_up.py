@@ -366,7 +366,7 @@ def test_busy_port_fails_before_members_start(up: Callable[..., Up], tmp_path: P
     port = int(running.addresses()[0].rpartition(":")[2])
     status, out, err = up("--data-dir", str(tmp_path / "two"), "--port-base", str(port)).ended()
     assert (status, out) == (2, "")
-    assert err == f"quorate: port {port} of --port-base {port} is unavailable: address already in use\n"
+    assert err.startswith(f"quorate: port {port} of --port-base {port} is unavailable: address already in use; free")
     assert not (tmp_path / "two" / MARKER).exists()
     assert running.end()[0] == 0
 
