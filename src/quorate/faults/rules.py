@@ -54,12 +54,21 @@ class Rule(NamedTuple):
         if "topic" in patterns and "partition" in patterns:
             pairs = request.partitions
             names["partition"] = [partition for topic, partition in pairs if fnmatchcase(topic, patterns["topic"])]
-        return all(any(fnmatchcase(name, text) for name in names.get(key, ())) for key, text in patterns.items())
+        return all(_matches(text, names.get(key, ())) for key, text in patterns.items())
 
     @property
     def fault_counter(self) -> str:
         """The path of the file that counts the faults. It is deleted when the rule ends."""
         return f"{self.counter}-faults"
+
+
+def _matches(pattern: str, names: Sequence[str]) -> bool:
+    """Return whether a name matches. Reports join a request's names with commas, and such a list needs all of them."""
+
+    def has(part: str) -> bool:
+        return any(fnmatchcase(name, part) for name in names)
+
+    return has(pattern) or ("," in pattern and all(has(part.strip()) for part in pattern.split(",")))
 
 
 class RequestRules:

@@ -7,7 +7,10 @@ from quorate.cluster.control_client import ControlClient
 
 
 class Selection(TypedDict, total=False):
-    """The keywords that select requests. Names are shell patterns, in which ``*`` also matches ``/``."""
+    """The keywords that select requests. Names are shell patterns, in which ``*`` also matches ``/``.
+
+    A list such as ``table="coupon,wallet"`` selects the requests that have all of these names.
+    """
 
     topic: str
     """A Kafka topic."""
