@@ -20,6 +20,7 @@ from concurrent.futures import Future
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
+from quorate import faults
 from quorate.cli import interrupts, logs, output, run_variables, up_options
 from quorate.cluster import discovery, messages, unsupported_requests
 from quorate.cluster.control_client import ControlClient
@@ -41,6 +42,7 @@ _FORWARDED: Final = (*_KEYBOARD, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, 
 _TOPIC: Final = re.compile(r"([\w.-]{1,249})(?::([1-9][0-9]{0,8})(?::([1-9]))?)?", re.ASCII)
 _OTHER_SERVERS: Final = re.compile(r"QUORATE_(KAFKA|ZOOKEEPER|KV|HTTP|CACERT|CERT|CERT_KEY|FAULTS_URL|FAULTS_TOKEN)")
 """The variables that would direct Quorate's commands to servers other than those of ``QUORATE_DATA_DIR``."""
+_UNUSED_HINT: Final = "it may use a server of its own, as with @EmbeddedKafka or Testcontainers"
 
 
 class _Topic(NamedTuple):
@@ -110,7 +112,7 @@ def run(arguments: argparse.Namespace) -> int:
             report(str(error))
             return NO_CLUSTER
         with unsupported_requests.reported(supervisor.data_dir, report), host_names.provided(names) as hosts:
-            return _execute(words, environment | hosts, signals, mask) or _check_rules(supervisor.data_dir)
+            return _execute(words, environment | hosts, signals, mask) or _check_use(supervisor.data_dir)
 
 
 def _host_names(data_dir: str) -> dict[str, str]:
@@ -155,12 +157,25 @@ def _command_hint(program: str) -> str:
     return ""
 
 
-def _check_rules(data_dir: str) -> int:
-    """Return 1 if a fault rule never fired, because a test has then passed without its fault, and otherwise 0."""
+def _check_use(data_dir: str) -> int:
+    """Report unused services. Return 1 if a fault rule never fired, because a test has then passed without it."""
     # The command may have stopped the cluster with `quorate down`.
     with suppress(UsageError), closing(ControlClient(data_dir)) as control:
+        if unused := _unused_services(control):
+            report(f"warning: the application sent no request to {' or '.join(unused)}; {_UNUSED_HINT}")
         return output.print_failure(control.never_fired(control.rules()))
     return 0
+
+
+def _unused_services(control: ControlClient) -> list[str]:
+    """Return the services that log their requests, and have logged none."""
+    started = {member.service for member in control.members()}
+    unseen = {"consul", "zookeeper"} if "consul" in started else set()  # Clients may use Eureka's API or DNS instead.
+    if "ca" in control.describe().credentials.get("redis", {}):
+        unseen.add("redis")  # Its proxy cannot read TLS.
+    used = {request.service for request in control.requests(since=0)}
+    used |= {rule["service"] for rule in control.rules()}  # A rule has fired, or has a message of its own.
+    return [name for name in faults.SERVICES if name in started - unseen - used]
 
 
 def describe(arguments: argparse.Namespace) -> ClusterDescription:

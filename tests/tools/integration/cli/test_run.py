@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import select
 import signal
 import socket
@@ -35,6 +36,8 @@ while (number := signal.sigwait(numbers)) != signal.SIGTERM:
 command = [sys.executable, "-m", "quorate", "znode", "list", "/", "--timeout", "120"]
 sys.exit(os.spawnv(os.P_WAIT, sys.executable, command) or 7)
 """
+UNUSED = re.compile(r"quorate: warning: the application sent no request to .*\n")
+"""Most commands of these tests use no service."""
 
 
 class Run:
@@ -72,7 +75,7 @@ class Run:
             self.process.wait(TIMEOUT_S)
         out, err = self.process.communicate(data, TIMEOUT_S)
         assert (self.processes(), os.listdir(self.folder)) == ([], [])
-        return self.process.returncode, out.decode(), err.decode()
+        return self.process.returncode, out.decode(), UNUSED.sub("", err.decode())
 
 
 Start = Callable[..., Run]
