@@ -12,10 +12,11 @@ pytest imports this module in every run, so it imports the rest of Quorate only 
 """
 
 import sys
-import time
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
+from itertools import takewhile
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pytest
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 
 _LINES: Final = 30
 """The maximum number of lines from each member's log in a report."""
+_WITH_SCHEMA: Final = ("postgres", "mysql", "mariadb")
 
 
 class _Mark(NamedTuple):
@@ -50,18 +52,45 @@ class _Mark(NamedTuple):
 _CLUSTERS: Final["pytest.StashKey[FixtureClusters]"] = pytest.StashKey()
 _MARKS: Final = pytest.StashKey[dict["Cluster", _Mark]]()
 _FAILED: Final = pytest.StashKey[bool]()
+_TAKEN: Final[set[str]] = set()
+"""The names of the fixtures of the plugins that pytest has loaded before this one."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the ini option ``quorate_nodes`` (pytest hook)."""
+    """Register the ini options (pytest hook)."""
     parser.addini("quorate_nodes", "number of members per service in quorate's fixtures: 1, 3 or 5", default="3")
+    for service in _WITH_SCHEMA:
+        parser.addini(f"quorate_{service}_schema", f"SQL files that the fixtures for {service} run first", type="paths")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker (pytest hook)."""
+    """Register the marker, and note the fixtures of earlier plugins. Later ones win anyway (pytest hook)."""
+    plugins = [plugin for _, plugin in config.pluginmanager.list_name_plugin()]
+    earlier = takewhile(lambda plugin: plugin is not sys.modules[__name__], plugins)
+    _TAKEN.clear()
+    _TAKEN.update(name for plugin in earlier if not _is_conftest(plugin) for name in _fixture_names(plugin))
     config.addinivalue_line(
         "markers", "quorate(**services): configure quorate's fixtures with the arguments of quorate.testing.Cluster"
     )
+
+
+def _is_conftest(plugin: object) -> bool:
+    """Return whether a plugin's fixtures apply only to its own folder."""
+    return isinstance(plugin, ModuleType) and plugin.__name__.rpartition(".")[2] == "conftest"
+
+
+def _fixture_names(plugin: object) -> Iterator[str]:
+    holder = plugin if isinstance(plugin, ModuleType | type) else type(plugin)
+    for name, value in vars(holder).items():
+        # A fixture is a function until pytest 8.4. Other objects are left alone, because they may be lazy.
+        if type(value).__name__ in ("function", "FixtureFunctionDefinition"):
+            marker = vars(value).get("_fixture_function_marker") or vars(value).get("_pytestfixturefunction")
+            yield from [marker.name or name] if marker else ()
+
+
+def __dir__() -> list[str]:
+    """Hide the fixtures that would replace another plugin's. pytest finds fixtures with ``dir``."""
+    return [name for name in globals() if name not in _TAKEN]
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
@@ -80,13 +109,24 @@ def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
             raise UsageError("the marker quorate takes only keywords, such as quorate(kafka=Kafka(nodes=1))")
         specs = {name: spec_of(name, argument) for name, argument in marker.kwargs.items()}
         if service in specs:
-            return specs[service]
-    if service in ("redis", "postgres", "mysql", "mariadb"):  # These cannot fail over, so one server is enough.
-        return spec_of(service, 1)
+            return _with_schema(node.config, specs[service])
+    if service in ("redis", *_WITH_SCHEMA):  # These cannot fail over, so one server is enough.
+        return _with_schema(node.config, spec_of(service, 1))
     nodes = node.config.getini("quorate_nodes")
     if nodes not in ("1", "3", "5"):
         raise UsageError(f"quorate_nodes in pytest's configuration is {nodes!r}, expected 1, 3 or 5")
     return spec_of(service, int(nodes))
+
+
+def _with_schema(config: pytest.Config, spec: "Spec") -> "Spec":
+    """Give a database the schema from pytest's configuration, unless it has its own."""
+    from dataclasses import replace
+
+    from quorate.testing.specs import DatabaseSpec
+
+    if isinstance(spec, DatabaseSpec) and spec.schema == ():
+        return replace(spec, schema=tuple(config.getini(f"quorate_{spec.name}_schema")))
+    return spec
 
 
 def _require_servers(request: pytest.FixtureRequest) -> None:
@@ -120,8 +160,10 @@ def _cluster(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"
 
 
 def _mark(item: pytest.Item, cluster: "Cluster") -> None:
+    from quorate.runtime import real_clock
+
     sizes = {name: (path, path.stat().st_size) for name, path in cluster.logs().items()}
-    item.stash.setdefault(_MARKS, {}).setdefault(cluster, _Mark(time.time(), sizes))
+    item.stash.setdefault(_MARKS, {}).setdefault(cluster, _Mark(real_clock.wall(), sizes))
 
 
 def _end_rules(cluster: "Cluster") -> str | None:
@@ -394,3 +436,54 @@ def session_registry(request: pytest.FixtureRequest) -> Iterator["RegistryServic
     """
     with _cluster(request, "registry") as cluster:
         yield cluster.registry
+
+
+@pytest.fixture(scope="session")
+def session_redis(request: pytest.FixtureRequest) -> Iterator["RedisService"]:
+    """Return a separate server like ``redis`` that keeps its address and data for the whole session.
+
+    Examples:
+        >>> from redis import Redis
+        >>> def test_counter(session_redis):
+        ...     assert Redis.from_url(session_redis.url).incr("visits")  # Later tests see this key too.
+    """
+    with _cluster(request, "redis") as cluster:
+        yield cluster.redis
+
+
+@pytest.fixture(scope="session")
+def session_postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
+    """Return a separate server like ``postgres`` that keeps its address and data for the whole session.
+
+    Examples:
+        >>> import psycopg
+        >>> def test_query(session_postgres):
+        ...     with psycopg.connect(session_postgres.url) as database:
+        ...         assert database.execute("select 1").fetchone() == (1,)
+    """
+    with _cluster(request, "postgres") as cluster:
+        yield cluster.postgres
+
+
+@pytest.fixture(scope="session")
+def session_mysql(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
+    """Return a separate server like ``mysql`` that keeps its address and data for the whole session.
+
+    Examples:
+        >>> def test_address(session_mysql):
+        ...     assert session_mysql.env()["DATABASE_URL"] == session_mysql.url
+    """
+    with _cluster(request, "mysql") as cluster:
+        yield cluster.mysql
+
+
+@pytest.fixture(scope="session")
+def session_mariadb(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
+    """Return a separate server like ``mariadb`` that keeps its address and data for the whole session.
+
+    Examples:
+        >>> def test_address(session_mariadb):
+        ...     assert session_mariadb.env()["DATABASE_URL"] == session_mariadb.url
+    """
+    with _cluster(request, "mariadb") as cluster:
+        yield cluster.mysql

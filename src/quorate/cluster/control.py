@@ -183,31 +183,39 @@ class ControlServer:
                 return self._broadcast(self._rule_book().remove(fault.id))
             case messages.Advance():
                 return self._advance(fault.service, fault.seconds)
+            case messages.Delay():
+                return self._delay(fault.member, fault.ms)
         child = self._find(fault.member)
         if child.member.upstream:
             raise UsageError(f"{child.name} is a proxy for upstream servers, which get only faults per request")
-        if isinstance(fault, messages.Cut | messages.Delay):
-            completion = self._change_network(child, fault)
-        else:
-            completion = _change_process(child, fault)
+        completion = self._cut(child, fault) if isinstance(fault, messages.Cut) else _change_process(child, fault)
         self.record(child.name, messages.name_of(type(fault)), fault=True)
         return completion
 
-    def _change_network(self, child: Child, fault: messages.Cut | messages.Delay) -> Completion:
+    def _cut(self, child: Child, fault: messages.Cut) -> Completion:
         if not child.ours:
             raise UsageError(
                 f"{child.name} is an external program, so its network cannot be cut; pause it, or cut off its peers"
             )
         self._require_faults("the network can only be cut")
-        if isinstance(fault, messages.Delay):
-            if not 0 <= fault.ms <= _DELAY_MAX // MILLISECOND:
-                raise UsageError(f"a delay is from 0 to {_DELAY_MAX // MILLISECOND} ms, found {fault.ms:g}")
-            self.faults.delays_ms[child] = int(fault.ms)
-        else:
-            for other in [self._find(name) for name in fault.others] or self._children:
-                self.faults.cut(child, other)
-            if fault.clients:
-                self.faults.cut_from_clients.add(child)
+        for other in [self._find(name) for name in fault.others] or self._children:
+            self.faults.cut(child, other)
+        if fault.clients:
+            self.faults.cut_from_clients.add(child)
+        return self._broadcast()
+
+    def _delay(self, name: str, ms: float) -> Completion:
+        is_container = any(name == child.member.container for child in self._children)
+        children = self._services[name] if name in self._services and not is_container else [self._find(name)]
+        self._require_faults("the network can only be delayed")
+        for child in children:
+            if not (child.ours or child.member.proxy):
+                raise UsageError(f"{child.name} is an external program without a proxy, so it cannot be delayed")
+        if not 0 <= ms <= _DELAY_MAX // MILLISECOND:
+            raise UsageError(f"a delay is from 0 to {_DELAY_MAX // MILLISECOND} ms, found {ms:g}")
+        for child in children:
+            self.faults.delays_ms[child] = int(ms)
+            self.record(child.name, "delay", fault=True)
         return self._broadcast()
 
     def _advance(self, service: str, seconds: float) -> Completion:

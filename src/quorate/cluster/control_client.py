@@ -15,6 +15,7 @@ from quorate.errors import QuorateError, UsageError
 from quorate.faults import request_log
 from quorate.faults.request_log import LoggedRequest
 from quorate.faults.rule_text import never_fired
+from quorate.runtime import real_clock
 
 _TIMEOUT = 30 * SECOND
 """The socket timeout.
@@ -98,8 +99,19 @@ class ControlClient:
         return list(self._exchange(messages.RemoveRules(id)))
 
     def _exchange(self, request: messages.Request) -> Any:
-        if isinstance(request, messages.Fault):
-            self.faults.append((time.time(), messages.summary(request)))
+        began = real_clock.wall()
+        response = {"error": "", "accepted": True}
+        try:
+            response = self._response(request)
+        finally:
+            # A refused fault has no effect. One that is accepted may have an effect, even if it fails.
+            if isinstance(request, messages.Fault) and ("ok" in response or "accepted" in response):
+                self.faults.append((began, messages.summary(request) + ("" if "ok" in response else " (unconfirmed)")))
+        if "error" in response:
+            raise ClusterError(response["error"])
+        return response["ok"]
+
+    def _response(self, request: messages.Request) -> dict[str, Any]:
         with self._turn:
             try:
                 if self._is_awaiting_response:
@@ -122,10 +134,7 @@ class ControlClient:
             except OSError as error:
                 raise ClusterError(f"`quorate up` does not respond: {error}") from None
             self._is_awaiting_response = False
-        response = json.loads(line)
-        if "error" in response:
-            raise ClusterError(response["error"])
-        return response["ok"]
+        return dict(json.loads(line))
 
     def requests(self, service: str | None = None, since: float | None = None) -> list[LoggedRequest]:
         """Return the application's requests, oldest first. Raises ClusterError.
@@ -151,12 +160,12 @@ class ControlClient:
         Raises:
             ClusterError: There is no such rule.
         """
-        until = time.monotonic() + timeout
+        until = real_clock.monotonic() + timeout
         while True:
             rule = next((row for row in self.rules() if str(row["id"]) == str(id_)), None)
             if rule is None:
                 raise ClusterError(f"there is no rule {str(id_)[:40]}")
-            if rule["fired"] or not time.monotonic() < until:
+            if rule["fired"] or not real_clock.monotonic() < until:
                 return self.never_fired([rule])
             time.sleep(_POLL_INTERVAL / SECOND)
 

@@ -58,7 +58,8 @@ class _Client:
         if self.pending.is_done():
             self.respond({"ok": self.pending.result})
         elif time.monotonic() >= self.deadline:
-            self.respond({"error": f"{self.pending.awaited}: timed out after {_TIMEOUT / SECOND:g} s"})
+            error = f"{self.pending.awaited}: timed out after {_TIMEOUT / SECOND:g} s"
+            self.respond({"error": error, "accepted": True})
 
 
 class ControlSocket:

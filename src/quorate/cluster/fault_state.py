@@ -142,6 +142,7 @@ class FaultState:
             "ports": sorted(destinations, key=str),
             "clients": child in self.cut_from_clients,
             "delay_ms": self.delays_ms.get(child, 0),
+            "is_proxy": bool(child.member.proxy or child.member.upstream),
             "advanced_ms": self.advanced_ms.get(service, 0),
             "elapsed_ms": self._elapsed_ms.get(service, 0),
             "cache_resets": self.cache_resets,

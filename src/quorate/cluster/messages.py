@@ -1,7 +1,8 @@
 """The messages of the control socket.
 
 A request is one line of JSON, with its class's name in ``do``: ``{"do": "kill", "member": "kafka/1"}``. The response is
-``{"ok": result}`` or ``{"error": text}``. A member is named by number, by role (``kv/leader``) or by its container.
+``{"ok": result}`` or ``{"error": text}``, with ``"accepted": true`` if the request was not refused but has timed out.
+A member is named by number, by role (``kv/leader``) or by its container.
 """
 
 import json
@@ -172,7 +173,7 @@ class Cut(NamedTuple):
 
 
 class Delay(NamedTuple):
-    """Delays a member's network traffic."""
+    """Delays the network traffic of a member, or of all members of the service with this name."""
 
     member: str
     ms: float

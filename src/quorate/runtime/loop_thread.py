@@ -13,11 +13,17 @@ Value = TypeVar("Value")
 class LoopThread:
     """A thread-safe runner for coroutines. The thread starts on first use, and a forked child starts its own."""
 
-    def __init__(self, name: str, closed: Callable[[], Exception]) -> None:
+    def __init__(
+        self,
+        name: str,
+        closed: Callable[[], Exception],
+        new_loop: Callable[[], asyncio.AbstractEventLoop] | None = None,
+    ) -> None:
         """Create a runner. ``closed`` creates the exception for calls after ``close``."""
         self.closed = False
         self._name = name
         self._error = closed
+        self._new_loop = new_loop
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._guard = threading.Lock()
@@ -50,7 +56,7 @@ class LoopThread:
         if self.closed:
             raise self._error()
         if self._loop is None:
-            self._loop = asyncio.new_event_loop()
+            self._loop = (self._new_loop or asyncio.new_event_loop)()
             self._thread = threading.Thread(target=self._loop.run_forever, name=self._name, daemon=True)
             self._thread.start()
         return self._loop

@@ -20,11 +20,12 @@ from quorate.cluster.inspection.kafka import Partition, Record
 from quorate.faults.request_log import LoggedRequest
 from quorate.testing.cluster import Cluster
 from quorate.testing.consul import RegistryService
+from quorate.testing.containers.installed import PostgresContainer, RedisContainer
+from quorate.testing.containers.kafka import KafkaContainer
 from quorate.testing.coordinator_crash import crash_coordinator
 from quorate.testing.faults import FaultRule, RequestFaults, Selection
 from quorate.testing.http import RecordedHttpService
 from quorate.testing.kafka import KafkaService
-from quorate.testing.kafka_container import KafkaContainer
 from quorate.testing.members import Member, Service
 from quorate.testing.postgres import PostgresService
 from quorate.testing.redis import RedisService, SentinelService
@@ -48,10 +49,12 @@ __all__ = [
     "MySqlService",
     "Partition",
     "Postgres",
+    "PostgresContainer",
     "PostgresService",
     "Record",
     "RecordedHttpService",
     "Redis",
+    "RedisContainer",
     "RedisService",
     "Registry",
     "RegistryService",

@@ -6,6 +6,7 @@ from typing import Any, Final, TypeVar
 
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import UsageError
+from quorate.runtime import real_clock
 from quorate.runtime.loop_thread import LoopThread
 
 Value = TypeVar("Value")
@@ -18,7 +19,7 @@ class BlockingClient:
     """Runs client coroutines on a thread that starts with the first call."""
 
     def __init__(self) -> None:
-        self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster is closed"))
+        self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster is closed"), real_clock.EventLoop)
 
     def run(self, work: Coroutine[Any, Any, Value], timeout: float = TIMEOUT / SECOND) -> Value:
         """Run ``work`` on the thread, and return its result or raise its exception. Raises TimeoutError."""

@@ -10,7 +10,6 @@ import multiprocessing
 import os
 import signal
 import sys
-import time
 from collections.abc import Callable
 from fnmatch import fnmatchcase
 from itertools import count
@@ -18,6 +17,7 @@ from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
 
 from quorate.errors import UsageError
+from quorate.runtime import real_clock
 from quorate.runtime.process import interpreter
 
 
@@ -105,10 +105,10 @@ def crash_coordinator(
 def _await_crash(reports: Connection, timeout: float) -> str | None:
     """Return None when the program crashes, or else the reason why it does not."""
     steps: dict[str, None] = {}
-    deadline = time.monotonic() + timeout
+    deadline = real_clock.monotonic() + timeout
     ending = f"the program still ran at the timeout of {timeout:g} s"
     try:
-        while (left := deadline - time.monotonic()) > 0 and reports.poll(left):
+        while (left := deadline - real_clock.monotonic()) > 0 and reports.poll(left):
             kind, text = reports.recv()
             if kind == "crash":
                 return None

@@ -1,10 +1,11 @@
 """The Kafka brokers of a test cluster."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import closing, suppress
+from functools import wraps
 from http.client import HTTPConnection
-from typing import Any, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.inspection.errors import AlreadyExistsError, NotFoundError, UnreachableError
@@ -14,12 +15,14 @@ from quorate.cluster.services.kafka import PLAIN_MODULE, SCRAM_MODULE, security_
 from quorate.cluster.services.table import ADMIN, jaas_module
 from quorate.common.properties import escape
 from quorate.common.time_units import SECOND
+from quorate.runtime import real_clock
 from quorate.testing import kafka_admin
 from quorate.testing.blocking_client import TIMEOUT
-from quorate.testing.members import HostsService, Member
+from quorate.testing.members import HostsService, Member, SharedState
 from quorate.testing.specs import Kafka, text_of
 
 Value = TypeVar("Value")
+Arguments = ParamSpec("Arguments")
 
 
 class KafkaService(HostsService):
@@ -31,6 +34,18 @@ class KafkaService(HostsService):
 
     name = "kafka"
     leader_roles = ("controller",)
+
+    def __init__(self, service_set: SharedState) -> None:
+        super().__init__(service_set)
+        self._created: dict[str, object] = {}
+        """The arguments with which ``create_topic`` has created each topic."""
+        self._emptied: set[str] = set()
+        """The topics that ``reset`` has kept, and that ``create_topic`` has not been asked for since."""
+
+    @property
+    def aio(self) -> "AsyncKafkaHelpers":
+        """The helpers as coroutines, which let the other tasks of an async test run: ``await kafka.aio.records(…)``."""
+        return AsyncKafkaHelpers(self)
 
     def _run(self, work: Callable[[KafkaClient], Awaitable[Value]], extra_seconds: float = 0.0) -> Value:
         password = self._credentials.get("password")
@@ -55,7 +70,7 @@ class KafkaService(HostsService):
         replication_factor: int | None = None,
         config: Mapping[str, str | int | float | bool] | None = None,
     ) -> None:
-        """Create a topic, and return once the brokers know it.
+        """Create a topic, and return once the brokers know it. A topic from before ``reset`` is no obstacle.
 
         Args:
             name: The topic's name.
@@ -64,7 +79,20 @@ class KafkaService(HostsService):
             config: Topic settings, such as ``retention.ms``.
         """
         settings = {key: text_of(value) for key, value in (config or {}).items()}
-        self._run(lambda client: client.create_topic(name, partitions, replication_factor, settings))
+        arguments = partitions, replication_factor, settings
+
+        async def work(client: KafkaClient) -> None:
+            if name in self._emptied:
+                with suppress(NotFoundError):
+                    await client.topic(name, offsets=False)
+                    if self._created.get(name, (None, None, {})) == arguments:
+                        return  # Running clients go on only if the topic stays.
+                    await client.delete_topic(name)
+            await client.create_topic(name, *arguments)
+
+        self._run(work)
+        self._created[name] = arguments
+        self._emptied.discard(name)
 
     def produce(
         self,
@@ -171,6 +199,9 @@ class KafkaService(HostsService):
                 await asyncio.sleep(0.02)
 
         if reason := self._run(work, timeout):
+            with suppress(RuntimeError):
+                asyncio.get_running_loop()
+                reason += "; this call has blocked the test's event loop, which the helpers of kafka.aio do not"
             raise TimeoutError(f"after {timeout:g} s, {reason}")
 
     def partition(self, topic: str, partition: int = 0) -> Partition:
@@ -260,7 +291,9 @@ class KafkaService(HostsService):
 
     def rebalance(self, group: str) -> None:
         """Force a rebalance. The members lose their partitions as after a session timeout, and join again."""
+        began = real_clock.wall()
         self._run(lambda client: client.retry(lambda: kafka_admin.rebalance(client, group)))
+        self._control.faults.append((began, f"rebalance {group}"))
 
     # ---- Client settings
 
@@ -323,15 +356,43 @@ class KafkaService(HostsService):
     # ---- Life cycle
 
     def reset(self) -> None:
-        """Abort all transactions, and delete all groups and topics. The members of a group are removed first."""
+        """Abort all transactions, and delete all records and the groups that have no members.
+
+        The topics stay with their settings, and their offsets continue, so that running clients go on.
+        """
         super().reset()
-        self._run(kafka_admin.delete_data)
+        self._emptied = self._run(kafka_admin.delete_data)
 
     def _prepare(self) -> None:
         self._run(lambda client: kafka_admin.await_brokers(client, len(self.members)))
         if self._spec is not None and self._mechanism.startswith("SCRAM"):
             users = self._spec.security.users
             self._run(lambda client: kafka_admin.add_scram_users(client, self._mechanism, users))
+
+
+class AsyncKafkaHelpers:
+    """The helpers of ``KafkaService`` as coroutines, with the same arguments."""
+
+    def __init__(self, kafka: KafkaService) -> None:
+        self.create_topic = _on_thread(kafka.create_topic)
+        self.produce = _on_thread(kafka.produce)
+        self.records = _on_thread(kafka.records)
+        self.wait_for_group = _on_thread(kafka.wait_for_group)
+        self.partition = _on_thread(kafka.partition)
+        self.log_end_offsets = _on_thread(kafka.log_end_offsets)
+        self.leader_of = _on_thread(kafka.leader_of)
+        self.coordinator_of = _on_thread(kafka.coordinator_of)
+        self.move_coordinator = _on_thread(kafka.move_coordinator)
+        self.rebalance = _on_thread(kafka.rebalance)
+        self.reset = _on_thread(kafka.reset)
+
+
+def _on_thread(helper: Callable[Arguments, Value]) -> Callable[Arguments, Coroutine[Any, Any, Value]]:
+    @wraps(helper)
+    async def call(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Value:
+        return await asyncio.to_thread(helper, *args, **kwargs)
+
+    return call
 
 
 def _encoded(value: bytes | str | None) -> bytes | None:

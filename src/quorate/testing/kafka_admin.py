@@ -3,13 +3,13 @@
 import hashlib
 import os
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from typing import Final
 
 from quorate.cluster.inspection.errors import NotFoundError
 from quorate.cluster.inspection.kafka import KafkaClient, Partition
 from quorate.cluster.inspection.kafka.connections import RetriableError, address_of, check, gather
-from quorate.cluster.inspection.kafka.topics import LATEST
+from quorate.cluster.inspection.kafka.topics import LATEST, leader_address
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.servers.kafka.client.login import SCRAM_HASHES
 from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
@@ -17,6 +17,8 @@ _SCRAM_NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 _SCRAM_ITERATIONS: Final = 4096
 _OPEN_STATES: Final = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"]
 _LEAVE_EPOCH: Final = -1
+_POLICY: Final = "cleanup.policy"
+_DELETE_TIMEOUT: Final = 5 * SECOND
 
 
 async def _request_all(client: KafkaClient, api: Api, message: Message) -> dict[str, Message]:
@@ -95,8 +97,12 @@ async def _open_transactions(client: KafkaClient) -> list[tuple[str, str]]:
     ]
 
 
-async def delete_data(client: KafkaClient) -> None:
-    """Abort all transactions, and delete all groups and all topics except Kafka's own."""
+async def delete_data(client: KafkaClient) -> set[str]:
+    """Abort all transactions, and delete all records and the groups without members. Return the topics' names.
+
+    The topics and their offsets stay. A running client would wait for a deleted topic, or skip the first records of
+    a new one.
+    """
 
     async def abort_transactions() -> None:
         if found := await _open_transactions(client):
@@ -109,10 +115,6 @@ async def delete_data(client: KafkaClient) -> None:
                     check(response, f"abort the transaction of {name}")
             raise RetriableError(f"the transaction of {found[0][1]} is still open")
 
-    async def delete_topic(name: str) -> None:
-        with suppress(NotFoundError):
-            await client.delete_topic(name)
-
     await client.retry(abort_transactions)
     await client.retry(lambda: _delete_groups(client))
     # A client's Metadata request may still be auto-creating a topic. An empty CreateTopics request to each broker waits
@@ -120,19 +122,43 @@ async def delete_data(client: KafkaClient) -> None:
     await _request_all(client, Api.CREATE_TOPICS, {"topics": [], "timeout_ms": 0})
     responses = (await _request_all(client, Api.METADATA, {"topics": None})).values()
     names = {row["name"] for response in responses for row in response["topics"] if not row["is_internal"]}
-    await gather(map(delete_topic, names))
+    await gather(_empty(client, name) for name in names)
+    return names
+
+
+async def _empty(client: KafkaClient, name: str) -> None:
+    async def attempt() -> None:
+        topic = await client.topic(name, offsets=False)
+        for partition in topic.partitions:
+            rows = [{"name": name, "partitions": [{"partition_index": partition.id, "offset": LATEST}]}]
+            message = {"topics": rows, "timeout_ms": _DELETE_TIMEOUT // MILLISECOND}
+            response = await client.request(leader_address(client, topic, partition.id), Api.DELETE_RECORDS, message)
+            check(response["topics"][0]["partitions"][0], f"delete the records of topic {name}")
+
+    async def find_policy() -> str | None:
+        try:
+            settings = await client.topic_settings(name)
+        except NotFoundError as error:
+            raise RetriableError(str(error)) from None  # It is new, and this broker has not seen it yet.
+        policy = next(setting for setting in settings if setting.name == _POLICY)
+        return None if "delete" in str(policy.value) else str(policy.value) if policy.overridden else ""
+
+    if (policy := await client.retry(find_policy)) is None:
+        await client.retry(attempt)
+        return
+    # Kafka refuses to delete the records of a topic that is only compacted.
+    await client.alter_topic(name, config={_POLICY: "compact,delete"})
+    try:
+        await client.retry(attempt)
+    finally:
+        await client.alter_topic(name, config={_POLICY: policy or None})
 
 
 async def _delete_groups(client: KafkaClient) -> None:
     for address, response in (await _request_all(client, Api.LIST_GROUPS, {})).items():
-        for row in response["groups"]:
-            name = row["group_id"]
-            with suppress(NotFoundError):
-                if row["group_state"] != "Empty":
-                    await remove_members(client, name)
-                (result,) = (await client.request(address, Api.DELETE_GROUPS, {"groups_names": [name]}))["results"]
-                if result["error_code"] == ErrorCode.NON_EMPTY_GROUP:
-                    raise RetriableError(f"group {name} still has members; close its consumers")
+        for name in (row["group_id"] for row in response["groups"]):
+            (result,) = (await client.request(address, Api.DELETE_GROUPS, {"groups_names": [name]}))["results"]
+            if result["error_code"] not in (ErrorCode.NON_EMPTY_GROUP, ErrorCode.GROUP_ID_NOT_FOUND):
                 check(result, f"delete group {name}")
 
 

@@ -13,6 +13,7 @@ from quorate.cluster.services.table import ADMIN, KEY_STORE
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.faults.request_log import LoggedRequest
+from quorate.runtime import real_clock
 from quorate.runtime.process.sd_notify import PROXY
 from quorate.testing.blocking_client import TIMEOUT, BlockingClient
 from quorate.testing.faults import RequestFaults
@@ -27,9 +28,9 @@ _PAUSE_MAX: Final = 50 * MILLISECOND
 
 def wait_for(poll: Callable[[], Value | None], failure: str) -> Value:
     """Return the first true result of ``poll``. Raises ClusterError with ``failure`` after a minute."""
-    until, pause = time.monotonic() + TIMEOUT / SECOND, _PAUSE / SECOND
+    until, pause = real_clock.monotonic() + TIMEOUT / SECOND, _PAUSE / SECOND
     while not (found := poll()):
-        if time.monotonic() > until:
+        if real_clock.monotonic() > until:
             raise ClusterError(f"{failure} within {TIMEOUT / SECOND:g} s")
         time.sleep(pause)
         pause = min(2 * pause, _PAUSE_MAX / SECOND)

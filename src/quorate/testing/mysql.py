@@ -9,7 +9,9 @@ from quorate.cluster.control_client import ClusterError
 from quorate.cluster.inspection.errors import InspectionError
 from quorate.cluster.inspection.mysql import admin_login, session
 from quorate.cluster.services.mysql import ADMIN
+from quorate.common import user_files
 from quorate.common.time_units import SECOND
+from quorate.errors import ConfigError
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.database import DatabaseService
 from quorate.testing.urls import server_url
@@ -70,7 +72,10 @@ class MySqlService(DatabaseService):
         }
 
     def reset(self) -> None:
-        """Drop all databases, with their sessions and prepared transactions, and create an empty one. Users remain."""
+        """Drop all databases, with their sessions and prepared transactions, and create one with the schema.
+
+        Users remain.
+        """
         for address in self.addresses:
             self._end_transactions(address)
             names = [name for (name,) in self._execute(address, "show databases") if name not in SYSTEM_DATABASES]
@@ -89,6 +94,19 @@ class MySqlService(DatabaseService):
             clients &= set(self._execute(address, _CLIENTS))
         for format_id, length, _, xid in self._execute(address, "set character_set_results = binary", "xa recover"):
             self._execute(address, f"xa rollback x'{xid[:length].hex()}', x'{xid[length:].hex()}', {format_id}")
+
+    def _run_file(self, path: str) -> None:
+        script = user_files.read_text(path, user_files.DATA_BYTES, any_bytes=True)
+        try:
+            with session(self.addresses[0], self._credentials, TIMEOUT / SECOND) as cursor:
+                from quorate.cluster.databases.mysql_script import run_script  # It needs PyMySQL, as the session does.
+
+                run_script(cursor.connection, script, path)
+        except (InspectionError, ConfigError) as error:
+            raise ClusterError(str(error)) from None
+
+    def _has_tables(self) -> bool:
+        return bool(self._execute(self.addresses[0], f"show tables from {_identifier(self._credentials['database'])}"))
 
     def _has_clients(self) -> bool:
         return bool(self._execute(self.addresses[0], _CLIENTS))

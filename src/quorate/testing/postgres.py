@@ -1,5 +1,6 @@
 """The real PostgreSQL server of a test cluster."""
 
+import os
 from typing import Final
 
 from quorate.cluster.control_client import ClusterError
@@ -46,12 +47,21 @@ class PostgresService(DatabaseService):
         return {"DATABASE_URL": self.url, **libpq_variables(address, self._service_set.credentials[address])}
 
     def reset(self) -> None:
-        """Drop all databases, with their sessions and prepared transactions, and create an empty one. Roles remain."""
+        """Drop all databases, with their sessions and prepared transactions, and create one with the schema.
+
+        Roles remain.
+        """
         for address in self.addresses:
             for database in self._execute(address, "select distinct database from pg_prepared_xacts").splitlines():
                 self._execute(address, _ROLL_BACK, database)
             self._execute(address, _RECREATE)
         super().reset()
+
+    def _run_file(self, path: str) -> None:
+        self._execute(self.addresses[0], r"\include :file", self._credentials["database"], file=os.path.abspath(path))
+
+    def _has_tables(self) -> bool:
+        return bool(self._execute(self.addresses[0], "table pg_stat_user_tables", self._credentials["database"]))
 
     def _has_clients(self) -> bool:
         return bool(self._execute(self.addresses[0], f"select pid from {_CLIENTS}"))
@@ -59,10 +69,11 @@ class PostgresService(DatabaseService):
     def _server_state(self) -> str:
         return self._execute(self.addresses[0], _REMAINS)
 
-    def _execute(self, address: str, script: str, database: str = _OWN_DATABASE) -> str:
+    def _execute(self, address: str, script: str, database: str = _OWN_DATABASE, file: str = "") -> str:
         """Run a script with psql, so that no Python driver is needed, and return its output. Raises ClusterError."""
         login = self._service_set.credentials[address]
+        variables = {"name": login["database"], "file": file}
         try:
-            return execute(address, {**login, "database": database}, script, TIMEOUT / SECOND, name=login["database"])
+            return execute(address, {**login, "database": database}, script, TIMEOUT / SECOND, **variables)
         except InspectionError as error:
             raise ClusterError(str(error)) from None

@@ -1,8 +1,9 @@
 """The specifications from which ``Cluster`` and the pytest marker start services."""
 
-from collections.abc import Mapping
+import os
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, ClassVar, Final, Literal, get_args
+from typing import Any, ClassVar, Final, Literal, cast, get_args
 
 from quorate.cluster.services.sentinel import MASTER
 from quorate.cluster.services.table import ADMIN, Security
@@ -10,6 +11,7 @@ from quorate.errors import UsageError
 
 Tls = bool | Literal["mutual"]
 Mechanism = Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
+SchemaStep = str | os.PathLike[str] | Callable[[str], object]
 
 _ADMIN_PASSWORD: Final = "admin-secret"
 
@@ -219,9 +221,19 @@ class Redis(Spec):
 class DatabaseSpec(Spec):
     """One real database server."""
 
+    schema: SchemaStep | Sequence[SchemaStep] = ()
+    """The SQL files to run in each new database, also after ``reset``. A function among them gets its URL."""
+
+    @property
+    def schema_steps(self) -> list[SchemaStep]:
+        is_list = isinstance(self.schema, Sequence) and not isinstance(self.schema, str)
+        return list(cast(Sequence[SchemaStep], self.schema if is_list else [self.schema]))
+
     def __post_init__(self) -> None:
         self._check("nodes", self.nodes == 1, "1, because it has no replicas")
         self._check("tls", not self.tls, "False")
+        is_valid = all(callable(step) or os.path.isfile(step) for step in self.schema_steps)
+        self._check("schema", is_valid, "the path of an SQL file, a function, or a list of those")
         super().__post_init__()
 
 

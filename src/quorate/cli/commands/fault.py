@@ -41,8 +41,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "others", metavar="OTHER", nargs="*", help="the members to cut it off from (default: all other members)"
     )
     cut.add_argument("--clients", action="store_true", help="also cut it off from its clients")
-    delay = faults.add_parser("delay", help="add latency to a member's network (needs `quorate up --faults`)")
-    delay.add_argument("member", metavar="MEMBER", help=_MEMBER_HELP)
+    delay = faults.add_parser("delay", help="add latency to a member or a service (needs `quorate up --faults`)")
+    delay.add_argument("member", metavar="MEMBER", help=f"{_MEMBER_HELP}, or a service, such as postgres")
     delay.add_argument("ms", metavar="MILLISECONDS", type=int)
     advance = faults.add_parser("advance", help="advance a service's clock (needs `quorate up --faults`)")
     advance.add_argument("service", metavar="SERVICE", help="zookeeper, kv, consul or kafka")

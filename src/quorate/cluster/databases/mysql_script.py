@@ -8,11 +8,11 @@ import re
 import socket
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from quorate.cluster.services.mysql import USER, InitialData
 from quorate.common import extras
-from quorate.errors import UsageError
+from quorate.errors import ConfigError, UsageError
 
 with extras.importing("mysql", "An init file of MySQL"):
     import pymysql
@@ -53,7 +53,7 @@ def is_listening(path: str) -> bool:
 def run_files(unix_socket: str, database: InitialData) -> None:
     """Run each init file in its own session. Raises UsageError with the file and the line."""
     for path in database.init_files:
-        script, offset = Path(path).read_bytes().decode(errors="surrogateescape"), 0
+        script = Path(path).read_bytes().decode(errors="surrogateescape")
         try:
             with pymysql.connect(
                 unix_socket=unix_socket,
@@ -64,11 +64,19 @@ def run_files(unix_socket: str, database: InitialData) -> None:
                 ssl_disabled=True,
                 client_flag=CLIENT.MULTI_STATEMENTS,
             ) as connection:
-                for start, statement in statements(script):
-                    offset = start
-                    with connection.cursor() as cursor:  # Closing the cursor reads all results.
-                        # A dump with BLOBs must be sent as bytes. PyMySQL accepts them, although its type stubs do not.
-                        cursor.execute(statement.encode(errors="surrogateescape"))  # type: ignore[call-overload]
+                run_script(connection, script, path)
         except pymysql.Error as error:
-            line = script.count("\n", 0, offset) + 1
-            raise UsageError(f"an init file has failed: {path}:{line}: {error.args[-1]}") from None
+            raise UsageError(f"an init file has failed: {path}:1: {error.args[-1]}") from None
+        except ConfigError as error:
+            raise UsageError(f"an init file has failed: {error}") from None
+
+
+def run_script(connection: "pymysql.Connection[Any]", script: str, path: str) -> None:
+    """Run the text of the file ``path``. Raises ConfigError with the line of the statement that has failed."""
+    for offset, statement in statements(script):
+        try:
+            with connection.cursor() as cursor:  # Closing the cursor reads all results.
+                # A dump with BLOBs must be sent as bytes, which PyMySQL accepts.
+                cursor.execute(statement.encode(errors="surrogateescape"))
+        except pymysql.Error as error:
+            raise ConfigError(str(error.args[-1]), path, script.count("\n", 0, offset) + 1) from None

@@ -65,6 +65,8 @@ class Faults:
         """True if the process is cut off from its clients."""
         self.delay = 0.0
         """The delay in seconds for all incoming data, and for outgoing data to clients."""
+        self.is_proxy = False
+        """True if the process relays to a server. What it receives from there is delayed only on its way out."""
         self.gates: dict[_Proxy, None] = {}
         self.interception = Interception(loop)
         self._channel = channel
@@ -88,6 +90,7 @@ class Faults:
         state = json.loads(message)
         self.unreachable, self.clients = frozenset(state["ports"]), state["clients"]
         self.delay = state["delay_ms"] / 1000
+        self.is_proxy = state.get("is_proxy", False)
         self.interception.state = state
         self.interception.changed(state)
         self._advance(state["advanced_ms"], state["elapsed_ms"])
@@ -198,9 +201,12 @@ class _Proxy:
             self._handler.connected(self)
         self.changed()
 
+    def _input_delay(self) -> float:
+        return 0.0 if self.faults.is_proxy and self._destination != _CLIENT else self.faults.delay
+
     def received(self, data: bytes) -> None:
         if self.cut or self.faults.delay or self._in.waiting:
-            self._in.put(self.faults.delay, partial(self._deliver, data))
+            self._in.put(self._input_delay(), partial(self._deliver, data))
         else:
             self._deliver(data)
 
@@ -227,7 +233,7 @@ class _Proxy:
         if self._connection is None:
             self._end(reason)
         else:
-            self._in.put(self.faults.delay, lambda: self._end(reason))
+            self._in.put(self._input_delay(), lambda: self._end(reason))
 
     def _end(self, reason: str) -> None:
         self.faults.gates.pop(self, None)

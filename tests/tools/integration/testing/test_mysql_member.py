@@ -18,7 +18,7 @@ from quorate.cluster.databases.mysql_script import statements
 from quorate.cluster.inspection.errors import InspectionError
 from quorate.cluster.inspection.mysql import check_writable, session
 from quorate.errors import ConfigError, UsageError
-from quorate.testing import Cluster, ClusterError, MySqlService
+from quorate.testing import Cluster, ClusterError, MariaDb, MySql, MySqlService
 from quorate.testing.fixture_clusters import FixtureClusters
 from quorate.testing.frameworks import framework_variables
 from quorate.testing.specs import SPECS, spec_of
@@ -184,3 +184,15 @@ def test_a_script_is_split_as_by_the_client() -> None:
     script = "# it's\nuse shop\n/*!40101 set a=1 */;; select ';\\'', `;`, 1--1 /* ; */;\ndelimiter $$\na; b$$ -- end"
     expected = ["use shop", "/*!40101 set a=1 */", "select ';\\'', `;`, 1--1 /* ; */", "a; b"]
     assert [text for _, text in statements(script)] == expected
+
+
+def test_a_reset_restores_the_schema(product: str, tmp_path: Path) -> None:
+    file = tmp_path / "schema.sql"
+    file.write_text("create table wallet (n int);\ninsert into wallet values (5);\n")
+    with Cluster(**(MySql if product == "mysql" else MariaDb)(schema=file).argument) as cluster:
+        for _ in range(2):
+            assert query(cluster.mysql.url, "update wallet set n = n + 1", "select n from wallet") == [6]
+            cluster.reset()
+        file.write_text("\nnonsense;\n")
+        with pytest.raises(ClusterError, match=r"schema\.sql:2: .*syntax"):
+            cluster.reset()

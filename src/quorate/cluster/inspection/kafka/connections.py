@@ -40,6 +40,7 @@ _VERSIONS: Final = {
     Api.LIST_GROUPS: (0, 5),
     Api.CREATE_TOPICS: (4, 7),
     Api.DELETE_TOPICS: (1, 5),
+    Api.DELETE_RECORDS: (0, 2),
     Api.INIT_PRODUCER_ID: (0, 4),
     Api.DESCRIBE_CONFIGS: (1, 4),
     Api.CREATE_PARTITIONS: (0, 3),

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import time
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -10,6 +9,7 @@ from quorate.cluster.inspection.kafka import topics
 from quorate.cluster.inspection.kafka.connections import Connections, RetriableError, check, gather
 from quorate.cluster.inspection.kafka.model import NewRecord, Record, Topic
 from quorate.errors import UsageError
+from quorate.runtime import real_clock
 from quorate.servers.kafka.client.rules import partition_for
 from quorate.servers.kafka.protocol import Api, ErrorCode, Message, batches
 from quorate.servers.kafka.protocol.compression import NAMES
@@ -48,7 +48,7 @@ class Producer:
             topic = await self._connections.retry(lambda: topics.find(self._connections, name))
             chosen = [self._partition(record, len(topic.partitions)) for record in records]
             topics.check_partitions(topic, chosen)
-            now = time.time_ns() // 1_000_000
+            now = int(real_clock.wall() * 1000)
             stored = [
                 batches.Record(each.key, each.value, now if each.timestamp is None else each.timestamp, each.headers)
                 for each in records

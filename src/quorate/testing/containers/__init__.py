@@ -1,0 +1,1 @@
+"""Replacements for the classes of testcontainers 4, which need no Docker."""

@@ -1,0 +1,203 @@
+"""What a team expects of the servers and tools that a test cluster replaces."""
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import pytest
+from confluent_kafka import Consumer
+from redis import AuthenticationError, Redis
+from redis.backoff import NoBackoff
+from redis.exceptions import TimeoutError as RedisTimeoutError
+from redis.retry import Retry
+from tests.support.limits import TIMEOUT_S
+from tests.support.processes import free_ports
+
+from quorate.errors import UsageError
+from quorate.testing import Cluster, ClusterError, Postgres, PostgresContainer, RedisContainer
+
+pytestmark = pytest.mark.slow
+
+SCHEMA = "create table coupon (n int); create table wallet (n int); insert into wallet values (5);\n"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    schema = tmp_path_factory.mktemp("schema") / "it's a schema.sql"
+    schema.write_text(SCHEMA, encoding="utf-8-sig")
+
+    def migrate(url: str) -> None:
+        with psycopg.connect(url) as database:
+            database.execute("update wallet set n = n + 1")
+
+    with Cluster(kafka=1, redis=1, postgres=Postgres(schema=[schema, migrate])) as cluster:
+        yield cluster
+
+
+def python(folder: Path, *words: str) -> "subprocess.CompletedProcess[str]":
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    return subprocess.run(
+        [sys.executable, *words], cwd=folder, env=variables, capture_output=True, text=True, timeout=TIMEOUT_S
+    )
+
+
+def test_postgres_has_the_case_and_the_order_of_its_image(cluster: Cluster) -> None:
+    with psycopg.connect(cluster.postgres.url) as database:
+        assert database.execute("select 'É' ilike 'é', upper('é'), 'a' < 'B'").fetchone() == (True, "É", True)
+
+
+def test_a_reset_restores_the_schema(cluster: Cluster) -> None:
+    for _ in range(2):
+        with psycopg.connect(cluster.postgres.url) as database:
+            assert database.execute("delete from wallet returning n").fetchall() == [(6,)]
+        cluster.postgres.reset()
+    assert cluster.postgres.requests() == []
+
+
+def test_a_rule_with_a_list_of_tables_needs_all_of_them(cluster: Cluster) -> None:
+    rule = cluster.postgres.faults.drop_request("COMMIT", table="coupon,wallet")
+    with rule, closing(psycopg.connect(cluster.postgres.url)) as database:
+        database.execute("insert into coupon values (1)")
+        database.commit()
+        database.execute("insert into wallet values (1)")
+        database.execute("insert into coupon values (1)")
+        with pytest.raises(psycopg.OperationalError):
+            database.commit()
+
+
+def test_a_running_consumer_goes_on_after_a_reset(cluster: Cluster) -> None:
+    kafka = cluster.kafka
+    kafka.create_topic("orders", partitions=2)
+    kafka.create_topic("latest", config={"cleanup.policy": "compact"})
+    kafka.produce("latest", "value", key="key")
+    settings = {**kafka.confluent_config(), "group.id": "app", "auto.offset.reset": "earliest"}
+    with closing(Consumer(settings)) as consumer:
+        consumer.subscribe(["orders"])
+        for value in (b"first", b"second"):
+            kafka.produce("orders", value, partition=1)
+            record = consumer.poll(TIMEOUT_S)
+            assert record is not None
+            assert record.value() == value
+            consumer.commit(asynchronous=False)
+            kafka.reset()
+            assert kafka.records("orders") == kafka.records("latest") == []
+            kafka.create_topic("orders", partitions=2)
+        kafka.rebalance("app")
+    assert cluster.faults[-1][1] == "rebalance app"
+    policy = {each.name: each.value for each in kafka._run(lambda client: client.topic_settings("latest"))}
+    assert policy["cleanup.policy"] == "compact"
+    kafka.create_topic("latest", partitions=3)
+    assert kafka.produce("latest", "value", partition=2)[0].offset == 0
+
+
+async def wait_for_another_task(cluster: Cluster) -> list[bytes | None]:
+    async with asyncio.TaskGroup() as tasks:
+        records = tasks.create_task(cluster.kafka.aio.records("async", at_least=1))
+        await asyncio.sleep(0)
+        await cluster.kafka.aio.produce("async", "apples")
+    return [record.value for record in records.result()]
+
+
+def test_the_async_helpers_let_other_tasks_run(cluster: Cluster) -> None:
+    assert asyncio.run(wait_for_another_task(cluster)) == [b"apples"]
+
+
+def test_a_whole_service_is_delayed_and_a_refused_fault_is_not_listed(cluster: Cluster) -> None:
+    with Redis.from_url(cluster.redis.url, socket_timeout=0.2, retry=Retry(NoBackoff(), 0)) as client:
+        cluster.redis.delay(2000)
+        with pytest.raises(RedisTimeoutError):
+            client.ping()
+    with pytest.raises(ClusterError, match="cannot be cut"):
+        cluster.redis[1].cut(clients=True)
+    assert cluster.faults[-1][1] == "delay redis/1 2000"
+    cluster.heal()
+    with Redis.from_url(cluster.redis.url) as client:
+        assert client.ping()
+
+
+FIXTURES = """
+import psycopg, pytest
+from freezegun import freeze_time
+
+def test_another_plugin_keeps_its_fixture(mysql):
+    assert mysql == "theirs"
+
+@pytest.mark.parametrize("rows", [1, 0])
+def test_the_session_keeps_its_data(session_postgres, rows):
+    with psycopg.connect(session_postgres.url) as database:
+        assert database.execute("delete from wallet").rowcount == rows
+
+@freeze_time("2001-01-01")
+@pytest.mark.quorate(kafka=1)
+def test_the_time_is_frozen(request):
+    kafka = request.getfixturevalue("kafka")
+    kafka.produce("orders", "one")
+    with pytest.raises(TimeoutError, match="has 1 records"):
+        kafka.records("orders", at_least=2, timeout=0.1)
+"""
+
+
+def test_the_fixtures_fit_into_a_project(tmp_path: Path) -> None:
+    (tmp_path / "other.py").write_text("import pytest\n@pytest.fixture\ndef mysql():\n    return 'theirs'\n")
+    (tmp_path / "schema.sql").write_text(SCHEMA)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nquorate_postgres_schema = schema.sql\n")
+    (tmp_path / "test_project.py").write_text(FIXTURES)
+    done = python(tmp_path, "-m", "pytest", "--disable-plugin-autoload", "-p", "other", "-p", "quorate.fixtures")
+    assert "4 passed" in done.stdout, done.stdout
+
+
+def test_a_postgres_container(tmp_path: Path) -> None:
+    (tmp_path / "schema.sql").write_text(SCHEMA)
+    with pytest.warns(UserWarning, match="the image postgres:16-alpine has no effect") as warned:
+        container = PostgresContainer("postgres:16-alpine", username="shop", password="p$a @ss")
+    assert warned[0].filename == __file__
+    container.with_command("-c max_connections=33").with_volume_mapping(tmp_path, "/docker-entrypoint-initdb.d")
+    with container, psycopg.connect(container.get_connection_url(driver=None)) as database:
+        assert container.get_connection_url().startswith("postgresql+psycopg2://shop:")
+        query = "select n, current_database(), current_setting('max_connections'), 'B' < 'a' from wallet"
+        assert database.execute(query).fetchone() == (5, "test", "33", True)
+    assert container.status == "exited"
+
+
+def test_a_redis_container() -> None:
+    (port,) = free_ports(1)
+    container = RedisContainer(password="secret").with_bind_ports(6379, port)
+    with container, container.get_client(decode_responses=True) as client:
+        assert client.echo("北京") == "北京"
+        anonymous = Redis(container.get_container_host_ip(), port, retry=Retry(NoBackoff(), 0))
+        with pytest.raises(AuthenticationError), anonymous:
+            anonymous.ping()
+        assert "ECHO" in [request.operation for request in container.cluster.redis.requests()]
+        with pytest.raises(UsageError, match=r"RedisContainer: exec\(\) is not supported"):
+            container.exec("ls")
+
+
+def test_run_names_the_services_that_were_not_used(tmp_path: Path) -> None:
+    client = "import os, redis; redis.from_url(os.environ['REDIS_URL']).get('key')"
+    done = python(tmp_path, "-m", "quorate", "run", "--services=kafka=1,redis=1", "--", sys.executable, "-c", client)
+    assert done.returncode == 0
+    assert "the application sent no request to kafka;" in done.stderr
+
+
+def test_a_plain_up_starts_the_same_services_on_the_chosen_port(tmp_path: Path) -> None:
+    def up(*options: str) -> "subprocess.CompletedProcess[str]":
+        try:
+            return python(tmp_path, "-m", "quorate", "up", "--detach", "--no-console", *options)
+        finally:
+            python(tmp_path, "-m", "quorate", "down", "--data-dir", "data")
+
+    (port,) = free_ports(1)
+    first = up("--services=redis=1", f"--port=redis={port}").stdout
+    assert first == f"ready\nredis 127.0.0.1:{port}\n"
+    with socket.create_server(("127.0.0.1", port)):
+        assert f"port {port} for redis (member 1) is unavailable" in up().stderr
+    assert up().stdout == first
+    (tmp_path / "compose.yaml").write_text("services: {cache: {image: redis}}")
+    assert up("--compose").returncode == 0
+    assert "has last started cache from a compose file" in up().stderr
