@@ -53,7 +53,13 @@ class InstalledContainer(Container):
         return self
 
     def with_volume_mapping(self, host: str | os.PathLike[str], container: str, mode: str = "ro") -> Self:
-        """Mount settings or init files. The server gets a copy, so it never writes to them."""
+        """Mount settings or init files. The server gets a copy, so it never writes to them.
+
+        Args:
+            host: A file or folder of this machine.
+            container: Its path in the image, such as ``/docker-entrypoint-initdb.d``.
+            mode: Any other value than ``ro`` gives a warning.
+        """
         if mode != "ro":
             self._warn(f"the mode {mode}", "the server gets a copy of the files that it reads")
         self._mounts[container] = os.path.abspath(host)
@@ -161,7 +167,14 @@ class RedisContainer(InstalledContainer):
     _service = "redis"
 
     def __init__(self, image: str | None = None, port: int = 6379, password: str | None = None, **kwargs: Any) -> None:
-        """Describe the server. ``password`` is the one that it requires. See ``PostgresContainer`` for the others."""
+        """Describe the server. ``start`` or ``with`` starts it.
+
+        Args:
+            image: Gives a warning, because the server is always the installed one.
+            port: The number by which ``get_exposed_port`` and ``with_bind_ports`` refer to the server's port.
+            password: The password that the server requires, or None.
+            **kwargs: As for ``PostgresContainer``.
+        """
         super().__init__(image, port, **kwargs)
         self.password = password
         if password:
