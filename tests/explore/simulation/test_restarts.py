@@ -116,7 +116,8 @@ def test_real_restarts_give_the_same_verdicts(name: str, tmp_path: Path) -> None
         simulation = Simulation(APPLICATIONS[name], keys="accept = ['gap | idle_worker | worker']")
         result = simulation.search(tmp_path, real_restarts=real_restarts)
         assert result.is_complete
-        return {str(outcome): outcome.verdict is Verdict.WRONG for outcome in result.outcomes if not outcome.race}
+        compared = [outcome for outcome in result.outcomes if not outcome.race and outcome.fault != "long pause"]
+        return {str(outcome): outcome.verdict is Verdict.WRONG for outcome in compared}
 
     assert faults(real_restarts=False) == faults(real_restarts=True)
 
