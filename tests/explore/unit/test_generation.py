@@ -169,6 +169,13 @@ def test_a_request_names_an_existing_row() -> None:
     assert filled(ApiOperation("PUT", "/order/{id}/cancel", [Field("orderNo")])).target == b"/order/A%201%2F2/cancel"
 
 
+def test_a_body_that_the_document_lacks_gets_the_columns_of_its_table() -> None:
+    columns = frozenset(["notes id integer t", "notes Title text f", "notes is_done boolean f", "notes due date f"])
+    tables = Tables(Catalog(columns=columns), [])
+    operation = subjects.with_guessed_body(ApiOperation("POST", "/notes"), tables.layouts["notes"])
+    assert [field[:2] for field in operation.fields] == [("Title", "string"), ("is_done", "boolean")]
+
+
 def test_a_form_gets_a_file() -> None:
     request = filled(with_body("POST /upload", Field("photo", format="binary"), media_type="multipart/form-data"))
     assert b'name="photo"; filename=' in request.body

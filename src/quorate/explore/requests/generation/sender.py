@@ -168,14 +168,16 @@ class GeneratedRequests:
 
     # ---- One request
 
-    async def _send(self, operation: ApiOperation, request: WebRequest, login: int, is_needed: bool) -> RequestResult:
+    async def _send(
+        self, operation: ApiOperation, request: WebRequest, login: int, is_needed: bool
+    ) -> RequestResult | None:
         recorder, route = self._recorder, str(operation)
         is_late = now() > self._deadline and recorder.writing_routes
         if is_late or now() > self._deadline + self._scenario.timeout or (self._is_enough and self._is_enough()):
             raise _StoppedError
         attempt = await recorder.attempt(self._with_login(request, login), route)
         if attempt is None:
-            return RequestResult(is_final=True)
+            return None
         recorded, response = attempt
         before, after = set(recorded.before), set(recorded.after)
         changes = matched(before - after, sorted(after - before, key=repr))
@@ -205,13 +207,13 @@ class GeneratedRequests:
             self._ending_login.add(route)
             self._successes.pop(route, None)
             recorder.drop(route)
-            return RequestResult(is_final=True)
+            return None
 
         self._successes[route] += has_succeeded
         is_page = is_read and response.status < 400 and not is_refused
         if (has_succeeded and self._successes[route] <= _SAMPLES_MAX) or (is_page and not has_succeeded):
             recorder.keep(recorded)
-        return RequestResult(own, has_succeeded, is_refused, self._own_tables(recorded))
+        return RequestResult(response, own, has_succeeded, is_refused, self._own_tables(recorded))
 
     def _is_refusal(self, response: WebExchange) -> bool:
         is_forbidden = response.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)

@@ -14,10 +14,12 @@ from collections.abc import Awaitable, Callable, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.common.data import EntryKind, differing_fields
 from quorate.explore.requests.changes import EntryChange, table_name
 from quorate.explore.requests.generation import subjects
+from quorate.explore.requests.generation.effects import top_level
 from quorate.explore.requests.generation.openapi import ApiOperation
 from quorate.explore.requests.generation.tables import plain
 from quorate.explore.requests.generation.values import STYLES, Filler, Rows, Style, named_tables
@@ -28,6 +30,8 @@ _FIRST_STYLES: Final = 2
 """The styles in which every route is tried before any gets the others."""
 _DEPTH_MAX: Final = 3
 _STATES_MAX: Final = 10
+_BAD_BODY: Final = (400, 415, 422, 500)
+_ERROR_BYTES: Final = 1000
 _STATE: Final = re.compile(r"stat(us|e)$|stage$|phase$")
 _UNSET: Final = ("null", "0", "false", "true")
 
@@ -35,19 +39,21 @@ _UNSET: Final = ("null", "0", "false", "true")
 class RequestResult(NamedTuple):
     """The result of one request."""
 
-    changes: Sequence[EntryChange] = ()
+    response: WebExchange
+    changes: Sequence[EntryChange]
     """The request's own work."""
-    has_succeeded: bool = False
-    is_refused: bool = False
+    has_succeeded: bool
+    is_refused: bool
     """Whether the application has refused the login."""
-    tables: Set[str] = frozenset()
+    tables: Set[str]
     """The tables that it has used, besides those that most requests use."""
-    is_final: bool = False
-    """Whether the route must not be sent again."""
 
 
-Send = Callable[[ApiOperation, WebRequest, int, bool], Awaitable[RequestResult]]
-"""Sends a request with the login that has an index. The flag says whether later requests depend on its changes."""
+Send = Callable[[ApiOperation, WebRequest, int, bool], Awaitable[RequestResult | None]]
+"""Sends a request with the login that has an index. The flag says whether later requests depend on its changes.
+
+It returns None if the route must not be sent again.
+"""
 
 
 @dataclass(eq=False)
@@ -62,6 +68,8 @@ class _Route:
     """For each login that has been tried, whether the route has ever accepted it."""
     consumed: list[str] = field(default_factory=list)
     """The tables whose rows it uses up although it does not name them, as a checkout empties the cart."""
+    blamed: frozenset[str] = frozenset()
+    """The optional fields that its latest error has named."""
     tried: set[object] = field(default_factory=set)
     is_final: bool = False
 
@@ -96,7 +104,8 @@ class Strategy:
         reads = [route for route in self._routes if route.operation.method in SAFE_METHODS]
         pages = [route for route in reads if not self._may_be_command(route)]
         routes = [route for route in self._routes if route not in pages]
-        await self._try_all(routes, STYLES[:_FIRST_STYLES])
+        await self._try_all(routes, STYLES[:_FIRST_STYLES], with_states=False)
+        await self._try_all(routes, STYLES[:1])
         await self._try_all(routes, STYLES)
         await self._try_all(pages, STYLES)
         # A second request of each route gives the races different values. Its changes stay, as some routes need them.
@@ -111,29 +120,38 @@ class Strategy:
         links = subjects.body_links(operation.in_query, route.homes[0], self._tables.layouts)
         return any(field.is_required for field, _ in links) or "{id}/" in operation.path
 
-    async def _try_all(self, routes: Sequence[_Route], styles: Sequence[Style]) -> None:
+    async def _try_all(self, routes: Sequence[_Route], styles: Sequence[Style], *, with_states: bool = True) -> None:
         """Try the routes that have not succeeded, and start again while a success may have opened new ways."""
         while True:
             waiting = [route for route in routes if not route.recipe]
             for route in waiting:
-                await self._try_route(route, styles[:1] if route.operation.method in SAFE_METHODS else styles)
+                is_read = route.operation.method in SAFE_METHODS
+                await self._try_route(route, styles[:1] if is_read else styles, with_states=with_states and not is_read)
             if not any(route.recipe for route in waiting):
                 return
 
-    async def _try_route(self, route: _Route, styles: Sequence[Style]) -> None:
+    async def _try_route(self, route: _Route, styles: Sequence[Style], *, with_states: bool) -> None:
         for home in route.homes:  # The list may grow meanwhile.
-            for style in styles if route.operation.fields else styles[:1]:
-                if style not in STYLES[:_FIRST_STYLES] and not any(route.is_open.values()):
-                    break
+            for style in styles:
                 named, has_subject = named_tables(route.operation, home, style, self._tables)
-                has_states = has_subject and style in STYLES[:_FIRST_STYLES] and route.operation.method != "GET"
                 creators = tuple(bool(each) for each in self._suppliers(route, named))
-                for earlier in [(), *(self._states[home].values() if has_states else ())]:
-                    recipe = _Recipe(home, style, earlier)
-                    if (recipe, creators) not in route.tried:
-                        route.tried.add((recipe, creators))
-                        if await self._attempt(route, recipe, 0, is_needed=False):
-                            return
+                lacks_row = has_subject and self._tables.is_empty(home) and not creators[-1]
+                is_refused = style not in STYLES[:_FIRST_STYLES] and not any(route.is_open.values())
+                if style != styles[0] and (lacks_row or is_refused or not route.operation.fields):
+                    break
+                has_states = with_states and has_subject and style in STYLES[:_FIRST_STYLES]
+                for earlier in [(), *reversed(self._states[home].values() if has_states else ())]:
+                    if await self._try_recipe(route, _Recipe(home, style, earlier), creators):
+                        return
+
+    async def _try_recipe(self, route: _Route, recipe: _Recipe, creators: tuple[bool, ...]) -> bool:
+        """Try a recipe unless that has been done with the same creators. Leave out the fields that an error names."""
+        while (recipe, creators) not in route.tried:
+            route.tried.add((recipe, creators))
+            if await self._attempt(route, recipe, 0, is_needed=False):
+                return True
+            recipe = recipe._replace(style=recipe.style._replace(omitted=recipe.style.omitted | route.blamed))
+        return False
 
     async def _repeat(self, route: _Route, depth: int, *, is_needed: bool = True) -> bool:
         """Send a route that has succeeded before. Its recipe chooses rows by chance, so it may need several tries."""
@@ -194,18 +212,32 @@ class Strategy:
                 break
             request = self._filler.request(route.operation, recipe.home, recipe.style)
             result = await self._send(route.operation, request, login, is_needed)
-            route.is_final = result.is_final
+            if result is None:
+                route.is_final = True
+                break
             route.is_open[login] = route.is_open.get(login, False) or not result.is_refused
             if result.has_succeeded:
                 route.login = login
                 self._learn_success(route, recipe, result.changes)
                 return True
-            if route.operation.method in SAFE_METHODS and not result.is_refused:
-                break
-            used = result.tables & self._tables.layouts.keys()
-            if used and len(route.homes) == 1 and route.homes[0] not in used:
-                route.homes += filter(None, [subjects.home_of(route.operation, self._tables.layouts, used)])
+            if not result.is_refused:
+                self._learn_failure(route, result)
+                # The row may belong to another login, which is worth one more try.
+                if route.operation.method in SAFE_METHODS or not result.tables or recipe.style.turn:
+                    break
         return False
+
+    def _learn_failure(self, route: _Route, result: RequestResult) -> None:
+        operation, layouts = route.operation, self._tables.layouts
+        used = result.tables & layouts.keys()
+        if used and len(route.homes) == 1 and route.homes[0] not in used:
+            route.homes += filter(None, [subjects.home_of(operation, layouts, used)])
+        words = set(re.findall(r"\w+", result.response.body[:_ERROR_BYTES].decode(errors="replace")))
+        words -= {name for name, value in top_level(result.response).items() if not isinstance(value, list)}
+        route.blamed = frozenset(each.name for each in operation.inputs if each.name in words and not each.is_required)
+        lacks_body = operation.method in ("POST", "PUT", "PATCH") and not operation.body and not route.recipe
+        if lacks_body and route.homes[0] and result.response.status in _BAD_BODY:
+            route.operation = subjects.with_guessed_body(operation, layouts[route.homes[0]])
 
     def _learn_success(self, route: _Route, recipe: _Recipe, changes: Sequence[EntryChange]) -> None:
         is_first, route.recipe = not route.recipe, recipe

@@ -15,6 +15,11 @@ from quorate.explore.requests.references import singular
 _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
 _ID: Final = re.compile(r"(?:(?:^|[_-])(?i:id|pk)|Id|ID)(?:s|_?[Ll]ist)?$")
 _NATURAL_KEY: Final = re.compile(r"(?:^|[_-])(no|sn|slug|uu?id|number)$|(No|Sn|Slug|Uu?id|UU?ID|Number)$")
+_JSON_TYPES: Final = {
+    "boolean": r"bool|tinyint|bit",
+    "integer": r"[a-z]*int(eger)?\b",
+    "number": r"numeric|decimal|float|double|real",
+}
 
 Layouts = Mapping[str, TableLayout]
 
@@ -104,6 +109,16 @@ def path_links(operation: ApiOperation, home: str, layouts: Layouts) -> Iterator
         else:
             table = table_named(field.name, home, layouts) if singular(name) == singular(collection) else ""
             yield Link(table, layouts[table].key) if table else None
+
+
+def with_guessed_body(operation: ApiOperation, layout: TableLayout) -> ApiOperation:
+    """Return a route whose body has a table's columns, for a document that does not describe it."""
+    fields = []
+    for column, kind in layout.columns.items():
+        json_type = next((name for name, pattern in _JSON_TYPES.items() if re.match(pattern, kind)), "string")
+        if column != layout.key and not kind.startswith(("date", "time", "json")):
+            fields.append(Field(layout.spellings[column], json_type))
+    return operation._replace(body=Field("", "object", parts=fields), media_type="application/json")
 
 
 def nested_home(field: Field, home: str, layouts: Layouts) -> str:

@@ -29,6 +29,8 @@ class TableLayout(NamedTuple):
 
     columns: Mapping[str, str]
     """The SQL type of each column."""
+    spellings: Mapping[str, str]
+    """The real name of each column."""
     key: str
     unique: frozenset[str]
     parents: tuple[str, ...]
@@ -44,11 +46,12 @@ class Tables:
         """The rows that requests have added, as they were then. The oldest is first."""
         self.update(seed, ())
         columns: dict[str, dict[str, str]] = defaultdict(dict)
-        for table, name, kind in sorted(column.lower().split(" ", 2) for column in catalog.columns):
-            columns[table][plain(name)] = kind
+        for table, name, kind in sorted(column.split(" ", 2) for column in catalog.columns):
+            columns[table.lower()][name] = kind.lower()
         self.layouts = {table: self._layout(table, types, catalog) for table, types in columns.items()}
 
-    def _layout(self, table: str, columns: Mapping[str, str], catalog: Catalog) -> TableLayout:
+    def _layout(self, table: str, types: Mapping[str, str], catalog: Catalog) -> TableLayout:
+        columns = {plain(name): kind for name, kind in types.items()}
         unique = frozenset(plain(name) for owner, name in catalog.unique if owner == table)
         keys = [entry.identity for entry in self._entries.get(table, {}).values()][:1]
         # The catalog has no primary keys, so that of an empty table is guessed from the names.
@@ -57,7 +60,7 @@ class Tables:
         guess = "id" if "id" in columns else max(own, key=len, default="")
         key = plain(keys[0][0]) if keys and len(keys[0]) == 1 else guess
         parents = tuple(sorted({each.parent for each in catalog.foreign_keys if each.child == table}))
-        return TableLayout(columns, key, unique, parents)
+        return TableLayout(columns, {plain(name): name for name in types}, key, unique, parents)
 
     def update(self, data: Iterable[DataEntry], added: Iterable[DataEntry]) -> None:
         """Note the present data, and the entries that the latest request has added."""
@@ -82,6 +85,9 @@ class Tables:
     def created_in(self, table: str) -> list[DataEntry]:
         """Return the present versions of the rows that requests have added. The oldest is first."""
         return [self._entries[table][key] for key in self._created[table] if key in self._entries[table]]
+
+    def is_empty(self, table: str) -> bool:
+        return not self._entries[table]
 
     def has_unused_row(self, table: str) -> bool:
         """Return whether the newest row is still as a request has created it."""

@@ -21,7 +21,7 @@ from quorate.explore.requests.generation.subjects import Link
 from quorate.explore.requests.generation.tables import Row, Tables, plain, row_of
 
 _CHANGES_A_ROW: Final = re.compile(r"update|edit|modify|change|delete|remove|\bset", re.IGNORECASE)
-_OFTEN_UNIQUE: Final = re.compile(r"(name|title|code|key|slug|label|path|phone|mobile|phonenumber)$")
+_OFTEN_UNIQUE: Final = re.compile(r"(name|title|code|key|slug|label|path|url|phone|mobile|phonenumber)$")
 _AMOUNT: Final = re.compile(r"(count|quantity|qty|amount|rank|sort)$")
 _PASSWORD: Final = "Example-pass-1"
 _TEXT_MAX: Final = 4096
@@ -47,6 +47,8 @@ class Style(NamedTuple):
     """Whether the values come from a row, and not from the document."""
     optional_share: float = 1.0
     varies_names: bool = True
+    omitted: frozenset[str] = frozenset()
+    """The optional fields about which the application has complained."""
 
 
 STYLES: Final = (
@@ -171,7 +173,8 @@ class _Form:
             # Applications differ in their formats for times, and an optional object is often only part of responses.
             is_risky = field.format == "date-time" or is_nested
             is_wanted = self._random.random() < share and not (is_risky and style.turn < 2)
-            if field.is_required or is_wanted or (is_link and share) or len(fields) == 1:
+            is_wanted |= bool(is_link and share) or len(fields) == 1
+            if field.is_required or (is_wanted and field.name not in style.omitted):
                 content[field.name] = self._value(field, home)
         return {name: value for name, value in content.items() if value is not None}
 
@@ -238,8 +241,9 @@ class _Form:
         texts = [text[:_TEXT_MAX] for text in [known, *map(_text, field.examples)] if text]
         if field.format in ("date", "date-time") or column_type.startswith(("date", "timestamp")):
             return _time(field, texts, self._style.turn)
-        if re.search(r"password|passwd|pwd", name) and self._style.varies_names:
-            texts.insert(0, _PASSWORD)  # A column has only a hash.
+        # A column has only a hash, which suits only a field that is named after one.
+        if re.search(r"(password|passwd|pwd)(confirm\w*)?$", name):
+            texts.insert(0, _PASSWORD)
         usual = _usual_text(field.format or name, column_type, serial)
         is_unique = bool(_OFTEN_UNIQUE.search(name) or (layout and name in layout.unique))
         if self._style.varies_names and (is_unique or "email" in (field.format or name)):
