@@ -25,10 +25,9 @@ participant's part of a global transaction.
     The operations behind ``quorate txn``.
 """
 
+from importlib import import_module
 from typing import TYPE_CHECKING
 
-from quorate.transactions.aio import Coordinator, Transaction
-from quorate.transactions.databases import MariaDB, MySQL, Postgres
 from quorate.transactions.errors import (
     AbortedError,
     ConfigurationError,
@@ -41,7 +40,6 @@ from quorate.transactions.errors import (
     UnknownBranchError,
     VotedNoError,
 )
-from quorate.transactions.participants.kv import Kv
 from quorate.transactions.protocol.participant import (
     Branch,
     Outcome,
@@ -50,19 +48,27 @@ from quorate.transactions.protocol.participant import (
     ReplicatedParticipant,
     Vote,
 )
-from quorate.transactions.statements import outside
 
 if TYPE_CHECKING:
+    from quorate.transactions.aio import Coordinator, Transaction
+    from quorate.transactions.databases import MariaDB, MySQL, Postgres
     from quorate.transactions.kafka import Kafka
+    from quorate.transactions.participants.kv import Kv
+    from quorate.transactions.statements import outside
 else:
+    _MODULES = {
+        **dict.fromkeys(("Coordinator", "Transaction"), "aio"),
+        **dict.fromkeys(("MariaDB", "MySQL", "Postgres"), "databases"),
+        "Kafka": "kafka",
+        "Kv": "participants.kv",
+        "outside": "statements",
+    }
 
     def __getattr__(name: str) -> object:
-        """Import ``Kafka`` on first use, so that other programs do not load Kafka's protocol."""
-        if name != "Kafka":
+        """Import the code that does I/O on first use, so that the protocol also runs in a browser."""
+        if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from quorate.transactions.kafka import Kafka
-
-        return Kafka
+        return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
 
 
 __all__ = [
