@@ -1,5 +1,6 @@
 """Shows the messages of the Kafka demo's partition, and its replicas, from the brokers' trace events."""
 
+import time
 from typing import Any
 
 from quorate.demos.narration import Demo
@@ -15,6 +16,7 @@ class KafkaState:
     def __init__(self, demo: Demo, kafka: KafkaService, topic: str) -> None:
         self._demo, self._kafka, self._topic = demo, kafka, topic
         self._logs = {broker.name: ReplicaLog() for broker in kafka}
+        self._began = time.time()
 
     def show_message(self, message: Traced, is_refused: bool) -> None:
         """Show a message, and the state of the broker that has logged it. A refused Produce adds no records."""
@@ -40,7 +42,8 @@ class KafkaState:
             "count": fields.get("records"),
             "error": error,
         }
-        self._demo.message(message.sender, message.receiver, text, at=message.at, **values)
+        at = max(message.at, self._began)  # A Fetch may have been waiting since the previous part.
+        self._demo.message(message.sender, message.receiver, text, at=at, **values)
         self._show_log(broker, end, state["high_watermark"])
 
     def show_partition(self) -> None:

@@ -23,6 +23,7 @@ def show(demo: Demo, writers: int, each: int) -> None:
             for _ in range(each):
                 optimistic.update(counter, lambda row: {"total": row["total"] + 1}, retry=retry)
 
+    demo.clear()
     demo.say("A row in PostgreSQL has its version in a column. optimistic.update compares it, and retries:")
     demo.say("UPDATE counters SET total = 1, version = 2 WHERE id = 1 AND version = 1")
     with psycopg.connect(database, autocommit=True) as connection, ThreadPoolExecutor(writers) as threads:
@@ -33,3 +34,4 @@ def show(demo: Demo, writers: int, each: int) -> None:
         ((total,),) = connection.execute("select total from counters")
     found = {"made": writers * each, "conflicts": retry.metrics.conflicts, "total": total}
     demo.check(total == writers * each, "{made} increments, {conflicts} retries, and the row holds {total}", **found)
+    demo.node("postgres", facts={"value": total})

@@ -134,7 +134,9 @@ def run(demo: Demo) -> None:
         until_killed(shop.ship, True)
         shop.ship()
         found = count(2, NAIVE_TOPIC)
-        demo.anomaly(found["shipments"] == 2, "A duplicate: {orders} order, {shipments} shipments", **found)
+        demo.anomaly(
+            found["shipments"] == 2, "A duplicate: order {number} is shipped {shipments} times", number=2, **found
+        )
 
         demo.clear()
         demo.part("The mechanism: the event commits with the order, and its id with the shipment")
@@ -147,10 +149,10 @@ def run(demo: Demo) -> None:
         relay()
         shop.ship()
         found = count(3, TOPIC)
-        demo.check(not any(found.values()), "Rolled back: {orders} orders, {events} events", **found)
+        demo.check(not any(found.values()), "Order {number} is rolled back, and has left no row and no event", number=3)
         found = count(4, TOPIC)
         once = found["orders"] == found["shipments"] == 1
-        demo.check(once, "Committed: {orders} order, {shipments} shipment", **found)
+        demo.check(once, "Order {number} is committed, and shipped once", number=4)
 
         demo.part("A fault: both crashes of part 1, now with the outbox and the inbox")
         until_killed(shop.order, 5, True)
@@ -159,7 +161,7 @@ def run(demo: Demo) -> None:
         shop.ship()
         found = count(5, TOPIC)
         once = found["orders"] == found["shipments"] == 1
-        demo.check(once, "Nothing is lost or repeated: {orders} order, {shipments} shipment", **found)
+        demo.check(once, "Nothing is lost or repeated: order {number} is shipped once", number=5)
     demo.say(
         "To test your own application, run quorate explore. It kills the application between a commit and its event, "
         "and reports an event that is lost or applied twice."

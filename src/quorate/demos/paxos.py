@@ -81,11 +81,13 @@ def run(demo: Demo) -> None:
             demo.part("A fault: the leader dies, and its successor must adopt what a majority may have accepted")
             demo.fault(lagging, "is cut off from the leader")
             lagging.cut(old)
+            demo.node(lagging, status="cut off")
             book("seat/8", "bob", unreachable=lagging.name)
 
         demo.fault(old, "the leader is killed with SIGKILL")
         old.kill()
         demo.node(old, status="down", leads=False)
+        demo.node(lagging, status="up")
         demo.fault(informed, "restarts with a long election timeout, so that the other member tries to lead first")
         informed.kill()
         # Either member could win, but only the one that lacks the write shows the rule.

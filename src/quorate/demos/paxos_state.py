@@ -61,6 +61,12 @@ class PaxosState:
             message.sender, message.receiver, text, lost=lost, at=message.at, ballot=ballot, listed=writes
         )
         self.show_sender(message)
+        receiver = message.receiver
+        if event.name == "Accept" and not lost:
+            self._last[receiver] = self._last[message.sender]
+            self._show_log(receiver, event.state["decided"])
+        elif event.name == "Accepted":  # With the leader, one follower is a majority.
+            self._show_log(receiver, event.state["last"])
 
     def show_sender(self, message: Traced) -> None:
         state = message.event.state

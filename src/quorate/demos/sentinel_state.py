@@ -101,7 +101,8 @@ class SentinelState:
         # The first +sdown is the master's. Another one follows the failover, which makes that server a replica.
         suspected = next(each for each in self._events if (each.channel, each.sentinel) == ("+sdown", leader))
         demo.event(leader, "+sdown: the master does not answer me (subjectively down)", at=suspected.at)
-        demo.node(leader, facts={"master's state": "subjectively down"})
+        for member in self._sentinels:  # The others notice it at about the same time, which the picture leaves out.
+            demo.node(member, facts={"master's state": "subjectively down" if member.name == leader else None})
         down = self._last("+odown", leader)
         agreeing, quorum = down.words[-1].split("/")
         text = "+odown: {count} sentinels agree, and the quorum is {quorum} (objectively down)"

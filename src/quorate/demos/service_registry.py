@@ -111,7 +111,7 @@ def partition(demo: Demo, ensemble: Service, registry: Service) -> None:
     show(1)
     disagree = (refused, accepted) == (HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.NO_CONTENT) and not listed(2)
     demo.state(disagree, "Eureka's servers disagree: only eureka/1 lists cart-1")
-    demo.event("eureka/1", "The network is repaired, and Eureka copies the registration to its peers")
+    demo.event("eureka/1", "The network is repaired, so Eureka can copy the registration to its peers")
     registry.heal()
     for name in zookeeper, consul, "eureka/1":
         demo.node(name, status="up")

@@ -1,6 +1,8 @@
 """At each step of a recorded run, the picture agrees with the sentence."""
 
-from collections.abc import Iterator
+import re
+from collections.abc import Callable, Iterator
+from typing import Any
 
 import pytest
 
@@ -8,18 +10,18 @@ from quorate.demos import MECHANISMS, terminal
 from quorate.demos.events import Clear, NodeState, Step
 from quorate.demos.page import recording
 
-Picture = dict[str, dict[str, object]]
+Picture = dict[str, dict[str, Any]]
 
 
 def pictures(name: str) -> Iterator[tuple[Step, Picture]]:
-    """Yield each step with the facts of the nodes after it, and whether they lead."""
+    """Yield each step with the facts of the nodes after it, their status, their log and whether they lead."""
     step: Step | None = None
     nodes: Picture = {}
     for event in [*recording(name), Clear()]:
         if isinstance(event, NodeState):
             facts: dict[str, object] = {label["en"]: value and value["en"] for label, value in event.facts}
-            if event.leads is not None:
-                facts["leads"] = event.leads
+            others = {"leads": event.leads, "status": event.status, "log": event.log}
+            facts |= {key: value for key, value in others.items() if value is not None}
             nodes = nodes | {event.name: nodes.get(event.name, {}) | facts}
             continue
         if step:
@@ -27,8 +29,57 @@ def pictures(name: str) -> Iterator[tuple[Step, Picture]]:
         step, nodes = (event, nodes) if isinstance(event, Step) else (None, {})
 
 
+EVERY_STEP = [each for name in MECHANISMS for each in pictures(name)]
+
+
 def leaders(nodes: Picture) -> int:
     return sum(bool(node.get("leads")) for node in nodes.values())
+
+
+def values(nodes: Picture, fact: str) -> list[Any]:
+    return [node[fact] for node in nodes.values() if node.get(fact)]
+
+
+def shipments(nodes: Picture, order: str) -> int:
+    return int(nodes["postgres"]["shipments"].split(", ").count(order))
+
+
+CLAIMS: dict[str, Callable[..., bool]] = {
+    r"is killed": lambda step, nodes: nodes[step.source]["status"] == "down",
+    r"is cut off from": lambda step, nodes: nodes[step.source]["status"] == "cut off",
+    r"is the new leader": lambda step, nodes: nodes[step.source]["leads"],
+    r"^Accept .*: store (.+)": lambda step, nodes, write: (
+        (write in dict(nodes[step.target]["log"])) == (step.kind != "lost")
+    ),
+    r"^Accepted .*: it is on my disk": lambda step, nodes: "pending" not in dict(nodes[step.target]["log"]).values(),
+    r"(\d) sentinels agree": lambda step, nodes, count: values(nodes, "master's state").count("ok") <= 3 - int(count),
+    r"(?:the counter is|the row holds) (\d+)": lambda step, nodes, total: values(nodes, "value")[0] == total,
+    r"the row holds": lambda step, nodes: list(nodes) == ["postgres"],
+    r"rder (\d) is .*shipped once": lambda step, nodes, order: shipments(nodes, order) == 1,
+    r"order (\d) is shipped (\d) times": lambda step, nodes, order, count: shipments(nodes, order) == int(count),
+    r"Order (\d) is rolled back": lambda step, nodes, order: order not in nodes["postgres"]["orders"],
+    r"only eureka/1 lists": lambda step, nodes: values(nodes, "instances of cart") == ["cart-1", "none"],
+    r"servers have converged": lambda step, nodes: set(values(nodes, "instances of cart")) == {"cart-1"},
+}
+"""What the picture must show if a sentence matches. A function also gets the groups of the match."""
+
+
+@pytest.mark.parametrize("claim", CLAIMS)
+def test_the_picture_shows_what_a_sentence_claims(claim: str) -> None:
+    matches = [(step, nodes, found) for step, nodes in EVERY_STEP if (found := re.search(claim, step.text["en"]))]
+    assert matches
+    assert [step.text["en"] for step, nodes, found in matches if not CLAIMS[claim](step, nodes, *found.groups())] == []
+
+
+def test_no_message_comes_from_a_node_that_is_down() -> None:
+    senders = [(step.text["en"], nodes.get(step.source, {})) for step, nodes in EVERY_STEP if step.target]
+    assert [text for text, sender in senders if sender.get("status") == "down"] == []
+
+
+@pytest.mark.parametrize("name", MECHANISMS)
+def test_the_clock_never_goes_back(name: str) -> None:
+    times = [step.at for step, _ in pictures(name) if step.source]
+    assert times == sorted(times)
 
 
 @pytest.mark.parametrize("name", MECHANISMS)
