@@ -3,7 +3,7 @@
 import codecs
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 _TOKEN: Final = re.compile(r'"(?>(?:[^"\\]|\\.)*)"?|[{\[]\s*[}\]]|[{}\[\],:]|[^\s{}\[\],:"]+')
@@ -17,6 +17,7 @@ _TOKENS_MAX: Final = 8000
 _DEPTH_MAX: Final = 16
 _HEX_MAX: Final = 4096
 _PREVIEW_MAX: Final = 200
+_NOT_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
 
 Token = tuple[str, str]
 """A kind (key, string, number, literal, or "" for none) and a text."""
@@ -56,6 +57,29 @@ def display_of(data: bytes | None, limit: int, *, one_line: bool = False) -> Dis
 def preview_of(data: bytes | None) -> Display:
     """Format the start of a value for one line of a table."""
     return display_of(data, _PREVIEW_MAX, one_line=True)
+
+
+def finder(text: str) -> Callable[[bytes], bool]:
+    """Return a test of whether a value contains ``text``, whatever the case of ASCII letters.
+
+    A value may have the text with JSON's escapes. If the text is a piece of JSON, its white space need not match,
+    because a page shows JSON with its own.
+    """
+    spellings = {text.encode(errors="surrogateescape").lower(), _NOT_ASCII.sub(_escaped, text).encode().lower()}
+    is_json = any(mark in text for mark in '"{[')
+    compact = {b"".join(each.split()) for each in spellings} if is_json else set()
+
+    def finds(data: bytes) -> bool:
+        data = data.lower()
+        if any(each in data for each in spellings):
+            return True
+        return any(each in b"".join(data.split()) for each in compact)
+
+    return finds if text else lambda data: True
+
+
+def _escaped(found: re.Match[str]) -> str:
+    return json.dumps(found[0])[1:-1]
 
 
 def _is_json(data: bytes) -> bool:

@@ -10,6 +10,7 @@ from quorate.cluster.inspection.kafka import Group, Record, Topic
 from quorate.console.language import _, counted
 from quorate.console.query import PAGE_SIZE, Query, natural
 from quorate.console.sources import Sources, require
+from quorate.console.values import finder
 from quorate.console.views import Context, Summary, health
 
 _BYTES_MAX: Final = 4 << 20
@@ -130,15 +131,15 @@ def _filter(query: Query) -> Callable[[Record], bool]:
 
     Timestamps can be out of order, so a record after the end of the range does not end the search.
     """
-    key, value = (query.text(name).encode(errors="surrogateescape").lower() for name in ("key", "value"))
+    key, value = (finder(query.text(name)) for name in ("key", "value"))
     since, until = query.time("time"), query.time("until")
 
     def matches(record: Record) -> bool:
         return (
             (since is None or record.timestamp >= since)
             and (until is None or record.timestamp < until)
-            and (not key or key in (record.key or b"").lower())
-            and (not value or value in (record.value or b"").lower())
+            and key(record.key or b"")
+            and value(record.value or b"")
         )
 
     return matches

@@ -7,7 +7,7 @@ import pytest
 from quorate.cluster.inspection.kafka import Group, GroupOffset
 from quorate.console.history import Plots
 from quorate.console.query import Query, url
-from quorate.console.values import display_of, visible
+from quorate.console.values import display_of, finder, visible
 from quorate.console.views.kafka import total_lag
 from quorate.errors import UsageError
 
@@ -84,3 +84,19 @@ def test_unknown_lag_is_not_zero() -> None:
     for lag in (4, None, None):
         plots.gauge("lag", lag)
     assert plots.gauge("lag", 5) == ([10, 20, 40], [4, None, 5])
+
+
+@pytest.mark.parametrize(
+    ("text", "data", "is_found"),
+    [
+        ("上海", rb'{"city": "\u4e0a\u6d77"}', True),
+        ("上海", rb'{"city": "\u4E0A\u6D77"}', True),
+        ('"city": "上海"', '{"city":"上海"}'.encode(), True),
+        ('{ "a": 1, "b": 2 }', b'{"A":1,"b":2}', True),
+        ("a b", b"ab", False),
+        ("北京", rb'{"city": "\u4e0a\u6d77"}', False),
+        ("", b"", True),
+    ],
+)
+def test_a_search_finds_json_however_it_is_written(text: str, data: bytes, is_found: bool) -> None:
+    assert finder(text)(data) == is_found
