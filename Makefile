@@ -22,6 +22,7 @@
 
 VENV := .venv
 BIN := $(VENV)/bin
+WEB := .deps/web/node_modules/.bin
 PIP := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-input
 ARGS ?=
 # The search comes first, because its test files take longest.
@@ -106,8 +107,8 @@ soak test-long: deps-compat deps-mutation deps-images
 deps-compat: $(VENV)/compat.stamp
 deps-mutation: $(VENV)/mutation.stamp
 
-.PHONY: deps-test deps-compile deps-compat deps-faults deps-mutation deps-images
-deps-test deps-compile deps-compat deps-faults deps-mutation deps-images: $(VENV)/test.stamp
+.PHONY: deps-test deps-compile deps-compat deps-faults deps-mutation deps-images deps-web
+deps-test deps-compile deps-compat deps-faults deps-mutation deps-images deps-web: $(VENV)/test.stamp
 	@scripts/deps/install $(@:deps-%=%)
 
 test-unit:
@@ -179,10 +180,14 @@ lint: $(VENV)/lint.stamp
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/conventions.py
 	$(BIN)/mypy
+	@scripts/deps/web
+	$(WEB)/biome lint --config-path requirements/web/biome.json --error-on-warnings src/quorate/console/static/*.js
+	$(WEB)/tsc --project requirements/web
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin --follow-imports silent \
 		$$(grep -rlE --include '*.py' '^ *(import|from) ($(SYSTEM_MODULES))\b' src)
 
 docs: $(VENV)/docs.stamp
+	@scripts/deps/web
 	$(BIN)/python -m mkdocs build --strict
 
 diagrams: $(VENV)/runtime.stamp

@@ -53,11 +53,13 @@ nav:
       - install.md
       - tutorial.md
       - consistency.md
+      - Lessons and playgrounds: learn/index.html
       - guides/console.md
       - 中文:
           - install.zh-CN.md
           - tutorial.zh-CN.md
           - consistency.zh-CN.md
+          - 课程与演练场: learn/index.zh-CN.html
           - testing/first-search.zh-CN.md
           - fix/optimistic.zh-CN.md
           - fix/outbox.zh-CN.md

@@ -1,6 +1,6 @@
 """Measure the time from a click in the playground until Chromium has laid out the next step.
 
-The session is random, and is filled up to its limit. The last moves are the slowest, because each replays all others.
+The session is random, and is filled up to its limit.
 """
 
 import statistics
@@ -12,13 +12,13 @@ from tests.support.console import Ui
 from tests.support.processes import free_ports
 
 from quorate.console.query import url
-from quorate.demos.playground.challenges import PLAYGROUNDS
+from quorate.demos.playground.challenges import MODULES
 from quorate.demos.playground.session import MOVES_MAX
 
 _CLICK = """new Promise((done) => {
   const moves = [...document.querySelectorAll("[data-move]")];
   const all = (verbs) => moves.filter((each) => verbs.includes(each.dataset.move[0]));
-  const buttons = [Math.random() < 0.9 ? "d" : "", "dxcwtkrph"].map(all).find((found) => found.length);
+  const buttons = [Math.random() < 0.9 ? "d" : "", "dxcwatkrph"].map(all).find((found) => found.length);
   const began = performance.now();
   const observer = new MutationObserver(() => {
     observer.disconnect();
@@ -36,7 +36,7 @@ def main() -> None:
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile,
         Page("about:blank", Path(profile)) as page,
     ):
-        for name in PLAYGROUNDS:
+        for name in MODULES:
             page.open(ui.url + url("learn/playground", name=name))
             page.until("document.querySelector('[data-move]') !== null")
             times = [page.run(_CLICK) for _ in range(MOVES_MAX)]

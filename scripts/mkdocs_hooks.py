@@ -2,7 +2,8 @@
 
 Links in the Markdown files are relative to the repository's layout. A link target outside docs/ is added to the site:
 README.md as the home page, other Markdown files as pages, and source files and folders as listings. The recording of
-a demo becomes its page. A missing target is logged as a warning, which fails ``mkdocs build --strict``.
+a demo stands for its lesson, and their folder for the list of lessons and playgrounds (see ``learn_site``).
+A missing target is logged as a warning, which fails ``mkdocs build --strict``.
 MkDocs itself checks the anchors.
 """
 
@@ -14,8 +15,9 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.plugins import get_plugin_logger
 from mkdocs.structure.files import File, Files, InclusionLevel
+from scripts import learn_site
 
-from quorate.demos.page import RECORDINGS, recording, render
+from quorate.demos.page import RECORDINGS
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -35,12 +37,12 @@ log = get_plugin_logger("links")
 logging.getLogger("mkdocs.plugins.griffe").addFilter(lambda record: "mypyc.mypyc_attr" not in record.getMessage())
 
 
-def site_path(path: Path) -> str:
+def site_path(path: Path, language: str = "en") -> str:
     """Return the path of a repository file or folder in the site's sources."""
     if path == HOME:
         return "index.md"
-    if path.parent == RECORDINGS:
-        return f"learn/{path.stem}.html"
+    if path.is_relative_to(RECORDINGS):
+        return "learn/" + learn_site.file_name("learn" if path == RECORDINGS else "learn/demo", language, path.stem)
     if path.is_relative_to(DOCS):
         return path.relative_to(DOCS).as_posix()
     return f"repository/{path.relative_to(ROOT).as_posix().removesuffix('.md').lstrip('.')}.md"
@@ -68,7 +70,8 @@ def rewrite_links(page: Path, targets: list[Path]) -> str:
             return match[0]
         if not target.is_relative_to(DOCS):
             targets.append(target)
-        return "](" + os.path.relpath(site_path(target), Path(site_path(page)).parent)
+        language = "zh" if page.name.endswith(".zh-CN.md") else "en"
+        return "](" + os.path.relpath(site_path(target, language), Path(site_path(page)).parent)
 
     text = REPOSITORY_ONLY.sub("", page.read_text(encoding="utf-8"))
     return CODE_OR_LINK.sub(rewrite, SITE_ONLY.sub(r"\1", text))
@@ -76,16 +79,15 @@ def rewrite_links(page: Path, targets: list[Path]) -> str:
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Rewrite the links of all pages, and add the targets that are outside docs/."""
+    for name, content in learn_site.files():
+        files.append(File.generated(config, f"learn/{name}", content=content))
     targets = [HOME]
     for file in files.documentation_pages():
         file.content_string = rewrite_links(DOCS / file.src_uri, targets)
     while targets:
         path = targets.pop()
         if site_path(path) not in files.src_uris:
-            if path.parent == RECORDINGS:
-                text = render(path.stem, recording(path.stem))
-            else:
-                text = rewrite_links(path, targets) if path.suffix == ".md" else listing(path)
+            text = rewrite_links(path, targets) if path.suffix == ".md" else listing(path)
             files.append(File.generated(config, site_path(path), content=text, inclusion=InclusionLevel.NOT_IN_NAV))
     return files
 

@@ -31,6 +31,12 @@ _WAIT = """new Promise((done, fail) => {
   };
   poll();
 })"""
+_CENTER = """(() => {
+  const element = document.querySelector(%s);
+  element.scrollIntoView({ block: "center" });
+  const { x, y, width, height } = element.getBoundingClientRect();
+  return [x + width / 2, y + height / 2];
+})()"""
 
 
 class Page:
@@ -74,6 +80,10 @@ class Page:
     def prefer(self, scheme: str) -> None:
         """Set the system's colour scheme, light or dark."""
         self._request("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+
+    def reduce_motion(self) -> None:
+        """Turn the animations off, which take most of the CPU time without a GPU."""
+        self._request("Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
 
     def screenshot(self) -> bytes:
         """Return the viewport as PNG."""
@@ -136,6 +146,12 @@ class Page:
 
     def until(self, condition: str) -> Any:
         return self.run(_WAIT % (TIMEOUT_S * 1000, condition))
+
+    def click(self, selector: str, count: int = 1) -> None:
+        """Click an element with the mouse. With a ``count`` of 2, this is the second click of a double click."""
+        x, y = self.run(_CENTER % json.dumps(selector))
+        for kind in ("mousePressed", "mouseReleased"):
+            self._request("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=count)
 
     def press(self, key: str, code: int) -> None:
         """Send the keyboard events of one key press."""

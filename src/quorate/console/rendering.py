@@ -47,6 +47,8 @@ def _environment() -> Environment:
     environment.globals.update(
         _=_,
         counted=counted,
+        layout="base.html",
+        site=None,
         url=url,
         static=lambda name: url(f"static/{name}"),
         tone_of=lambda state: _TONES.get(state, "plain"),

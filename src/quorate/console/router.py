@@ -36,8 +36,10 @@ _SECURITY: Final = (
     ("Referrer-Policy", "same-origin"),
 )
 _PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
+_HTML: Final = "text/html; charset=utf-8"
 _DEMO_API: Final = "learn/run"
 _PLAYGROUND_API: Final = "learn/replay"
+_PLAYGROUND: Final = "learn/playground"
 _FAULTS_API: Final = ("faults/rules", "faults/wait", "faults/requests")
 _FAULT_METHODS: Final = {"faults": ("POST",), "faults/rules": ("POST", "DELETE")}
 _TOKEN_REQUIRED: Final = translatable("this console requires a token: open the URL that was printed when it started")
@@ -51,6 +53,8 @@ _LOCKED: Final = """<!doctype html>
 _TIMEOUT: Final = 25 * SECOND
 _REQUESTS_MAX: Final = 32
 """The number of pages that may be loading, including those whose browser has left."""
+
+_Responder = Callable[[Request, Query], Awaitable[Response]]
 
 
 class Section(NamedTuple):
@@ -137,6 +141,30 @@ class Console:
 
     def route(self, request: Request) -> Response | Pending:
         """Handle a request for ``/``, ``/ui`` or a path below it."""
+        return self._route(request, self._respond)
+
+    def route_without_token(self, request: Request) -> Response | Pending:
+        """Handle a request that lacks the console's token. It gets only static files and the playgrounds."""
+        path = request.path.removeprefix(ROOT)
+        if (file := _static_files().get(path)) is not None:
+            return file
+        if request.method == "GET" and path in (_PLAYGROUND, _PLAYGROUND_API) and self.sources.playgrounds:
+            return self._route(request, self._respond if path == _PLAYGROUND_API else self._playground_alone)
+        if request.method == "GET" and "text/html" in request.headers.get("accept", ""):
+            return Response(403, copy_context().run(_locked_page, request).encode(), _HTML, _PRIVATE)
+        return error_response(403, _TOKEN_REQUIRED)
+
+    async def _playground_alone(self, request: Request, query: Query) -> Response:
+        """Respond with a playground, in a layout that shows nothing of the cluster."""
+        from quorate.console.views import learn
+
+        try:
+            context = await learn.playground(self.sources, query) | {"layout": "standalone.html"}
+        except QuorateError as error:
+            return error_response(_classify(error)[0], str(error))
+        return Response(200, await asyncio.to_thread(_render, "playground.html", context), _HTML, _PRIVATE)
+
+    def _route(self, request: Request, respond: _Responder) -> Response | Pending:
         path = "" if request.path in ("/", "/ui") else request.path.removeprefix(ROOT)
         methods = ("POST",) if path in _FORMS else _FAULT_METHODS.get(path, ()) if self.sources.faults else ()
         if path == _DEMO_API and (self.sources.faults or self.sources.writers):
@@ -148,15 +176,15 @@ class Console:
         if len(self._loading) >= _REQUESTS_MAX:
             return error_response(503, "the console is loading too many pages")
         pending = Pending()
-        task = asyncio.get_running_loop().create_task(self._serve(request, Query(path, request.query), pending))
+        task = asyncio.create_task(self._serve(request, Query(path, request.query), pending, respond))
         self._loading.add(task)
         task.add_done_callback(self._loading.discard)
         return pending
 
-    async def _serve(self, request: Request, query: Query, pending: Pending) -> None:
+    async def _serve(self, request: Request, query: Query, pending: Pending, respond: _Responder) -> None:
         LANGUAGE.set(language_of(request.headers))
         try:
-            pending.respond(await self._respond(request, query))
+            pending.respond(await respond(request, query))
         except Exception:
             log.exception("the console cannot show %r", request.path)
             pending.respond(error_response(500, _("the console cannot show this page; its log has the reason")))
@@ -226,16 +254,7 @@ class Console:
             **found,
         }
         body = await asyncio.to_thread(_render, f"{name}.html", context)
-        return Response(status, body, "text/html; charset=utf-8", _PRIVATE)
-
-
-def without_token(request: Request) -> Response:
-    """Respond to a request that lacks the console's token: with a static file, or the page that asks for the token."""
-    if (file := _static_files().get(request.path.removeprefix(ROOT))) is not None:
-        return file
-    if request.method == "GET" and "text/html" in request.headers.get("accept", ""):
-        return Response(403, copy_context().run(_locked_page, request).encode(), "text/html; charset=utf-8", _PRIVATE)
-    return error_response(403, _TOKEN_REQUIRED)
+        return Response(status, body, _HTML, _PRIVATE)
 
 
 def _locked_page(request: Request) -> str:

@@ -11,7 +11,7 @@ from quorate.common.net.http.message import Pending, Request, Response
 from quorate.common.net.http.origin_check import OriginCheck
 from quorate.common.net.http.server import HttpServer
 from quorate.common.time_units import SECOND
-from quorate.console.router import Console, without_token
+from quorate.console.router import Console
 from quorate.console.sources import Sources
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
@@ -33,6 +33,7 @@ class ConsoleServer:
             is no cookie, because a browser would send it to every port of the host (see ``static/token.js``).
         connect: Returns new clients, which are not connected yet.
         exit_when_idle: Whether to end the process after ``IDLE_TIMEOUT``, because a supervisor starts it on demand.
+            A process that has the result of a writer or a demo stays.
     """
 
     def __init__(
@@ -57,7 +58,7 @@ class ConsoleServer:
 
     def _route(self, request: Request) -> Response | Pending:
         if self._token and not self._is_authenticated(request):
-            return without_token(request)
+            return self._console.route_without_token(request)
         self._timer.cancel()
         self._timer = self._env.loop.call_later(IDLE_TIMEOUT / SECOND, self._idle)
         return self._console.route(request)
@@ -68,13 +69,14 @@ class ConsoleServer:
         return hmac.compare_digest(presented.encode(), self._token)
 
     def _idle(self) -> None:
-        if any(job.state != "stopped" for job in self._console.sources.jobs.values()):
+        jobs = self._console.sources.jobs
+        if any(job.state != "stopped" for job in jobs.values()):
             self._timer = self._env.loop.call_later(IDLE_TIMEOUT / SECOND, self._idle)
-        elif self._exit_when_idle:
+        elif self._exit_when_idle and not jobs:
             self._env.end(0)
         else:
             self._closing = self._env.loop.create_task(self._console.sources.close())
-            self._console = Console(self._connect())
+            self._console = Console(replace(self._connect(), jobs=dict(jobs)))
 
     def stop(self, stopped: Callable[[], None]) -> None:
         self._timer.cancel()

@@ -1,6 +1,7 @@
 """``quorate ui``: serves the web console, for a running ``quorate up`` or for the servers at the given addresses."""
 
 import argparse
+import logging
 import os
 import socket
 import ssl
@@ -192,6 +193,7 @@ def _secret(path: str) -> str:
 def _playgrounds() -> Playgrounds:
     from quorate.demos.playground import session  # Most consoles never need the protocol cores.
 
+    logging.getLogger("quorate.servers").setLevel(logging.ERROR)  # They would warn of each fault that a reader causes.
     return session
 
 

@@ -1,14 +1,15 @@
-// Keeps the page current, draws its plots, and switches the theme and the language. Every view also works without it.
+// Keeps the page current, and draws its plots. Every view also works without it.
 "use strict";
 
 const REFRESH_MS = 2000;
 const TYPED = "form[role=search], #new-rule";
 const root = document.documentElement;
 const byId = (id) => document.getElementById(id);
+/** @type {(selector: string) => HTMLElement[]} */
+const all = (selector) => [...root.querySelectorAll(selector)].filter((each) => each instanceof HTMLElement);
 const plots = new Map();
 const compact = new Intl.NumberFormat(root.lang, { notation: "compact", maximumFractionDigits: 1 });
 
-if (localStorage.theme) root.dataset.theme = localStorage.theme;
 // A reload must neither repeat the message of a form, nor submit one again.
 history.replaceState(null, "", location.href.replace(/[?&]done=\w+$/, ""));
 
@@ -28,7 +29,7 @@ function createPlot(element, points) {
     padding: [10, 26, 0, 0],
     legend: { show: false },
     cursor: { show: false },
-    scales: { y: { range: (_, low, high) => [0, Math.max(high * 1.15, 1)] } },
+    scales: { y: { range: (_, _low, high) => [0, Math.max(high * 1.15, 1)] } },
     axes: [
       { ...axis, size: 26, space: 90, incrs: [1, 2, 5, 10, 15, 30, 60], grid: { show: false }, values: (_, at) => at.map(clock) },
       { ...axis, size: 50, space: 28, values: (_, at) => at.map(compact.format) },
@@ -52,7 +53,7 @@ function drawPlots() {
     plot.destroy();
     plots.delete(element);
   }
-  for (const element of document.querySelectorAll(".plot")) {
+  for (const element of all(".plot")) {
     const points = JSON.parse(element.dataset.points);
     const plot = plots.get(element);
     if (plot) {
@@ -80,7 +81,12 @@ const isLive = () => byId("live").ariaPressed === "true" && !document.hidden && 
 
 function setLive(live) {
   byId("live").ariaPressed = String(live);
-  byId("live").textContent = byId("live").dataset[live ? "live" : "paused"];
+  showLive();
+}
+
+// A refresh would remove a selection, so the page is paused while there is one.
+function showLive() {
+  byId("live").textContent = byId("live").dataset[byId("live").ariaPressed === "true" && getSelection().isCollapsed ? "live" : "paused"];
 }
 
 async function refresh() {
@@ -90,7 +96,7 @@ async function refresh() {
       const response = await fetch(globalThis.withToken?.(url) ?? url, { signal: AbortSignal.timeout(30000) });
       const view = new DOMParser().parseFromString(await response.text(), "text/html").getElementById("view");
       // New records must not push out one that the user is reading.
-      const opened = [...document.querySelectorAll("details[open]")];
+      const opened = all("details[open]");
       if (view && opened.some(({ id }) => !view.ownerDocument.getElementById(id))) setLive(false);
       if (view && isLive()) Idiomorph.morph(byId("view"), view, { callbacks: keepState });
       byId("offline").hidden = view !== null;
@@ -103,35 +109,31 @@ async function refresh() {
 }
 
 addEventListener("resize", drawPlots);
+// The second click of a double click may hit the next page, where Heal has taken the place of Partition.
+addEventListener("click", (event) => {
+  if (event.detail > 1 && event.target instanceof Element && event.target.closest("form button")) event.preventDefault();
+});
 // Change `once` when the user goes back to a form, so that the next submission is not taken for a double click.
 addEventListener("pageshow", ({ persisted }) => {
-  if (persisted) for (const once of document.getElementsByName("once")) once.value += Math.random();
+  if (persisted) for (const once of document.querySelectorAll("input")) if (once.name === "once") once.value += Math.random();
 });
 // When the form for an offset reset changes, remove its outdated preview. If the target has changed, also clear the
 // targets' inputs, because a hidden input with an invalid value would block the form without a message.
 addEventListener("input", ({ target: input }) => {
-  if (input.form?.id !== "choice") return;
+  if (!(input instanceof HTMLInputElement || input instanceof HTMLSelectElement) || input.form?.id !== "choice") return;
   byId("plan")?.remove();
   if (input.name === "target") for (const name of ["offset", "time", "shift"]) input.form.elements[name].value = "";
 });
 addEventListener("DOMContentLoaded", () => {
-  byId("theme").addEventListener("click", () => {
-    const dark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
-    localStorage.theme = root.dataset.theme = dark ? "light" : "dark";
-    drawPlots();
-  });
-  byId("language").addEventListener("click", ({ target }) => {
-    document.cookie = `quorate-language=${target.lang}; path=/; max-age=31536000; samesite=lax`;
-    if (globalThis.withToken) history.replaceState(null, "", withToken(location));
-    location.reload();
-  });
+  document.addEventListener("selectionchange", showLive);
+  byId("theme").addEventListener("click", drawPlots);
   byId("live").addEventListener("click", () => {
     const live = byId("live").ariaPressed !== "true";
-    if (live) for (const record of document.querySelectorAll("details[open]")) record.open = false;
+    if (live) for (const record of document.querySelectorAll("details")) record.open = false;
     setLive(live);
   });
   document.querySelector("aside [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
-  const tab = document.querySelector(".tabs [aria-current]");
+  const [tab] = all(".tabs [aria-current]");
   if (tab) tab.parentElement.scrollLeft = tab.offsetLeft - (innerWidth - tab.offsetWidth) / 2;
   document.fonts.ready.then(drawPlots);
   setTimeout(refresh, REFRESH_MS);

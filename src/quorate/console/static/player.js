@@ -1,4 +1,4 @@
-// Plays the events of a demo (see demos/events.py): in the console while it runs, or from a recording in one file.
+// Plays the events of a demo (see demos/events.py): from a recording, or in the console while it runs.
 "use strict";
 
 {
@@ -14,6 +14,8 @@
     passed: ["All checks passed", "全部校验通过"],
     recorded: ["Recorded run: all checks passed", "录制的运行：全部校验通过"],
     failure: ["The demo failed", "演示失败"],
+    stopped: ["The run was stopped", "运行已停止"],
+    left: ["A demo ends when its page is left. Run it again, or watch the recorded run.", "离开页面后，演示就会结束。可以重新运行，或观看录制的运行。"],
     play: ["Play", "播放"],
     pause: ["Pause", "暂停"],
     back: ["Previous step", "上一步"],
@@ -35,10 +37,12 @@
   const lesson = JSON.parse(player.dataset.lesson);
   const runUrl = player.dataset.run;
   const recording = { events: lesson.events, recorded: true };
-  const saved = runUrl && JSON.parse(sessionStorage.getItem(runUrl));
+  const isSingleFile = document.body.matches(".recording");
+  const storageKey = `lesson ${lesson.title.en}`;
+  const saved = isSingleFile ? null : JSON.parse(sessionStorage.getItem(storageKey));
 
   let language = [page.lang, ...navigator.languages].map((tag) => tag.slice(0, 2)).find((tag) => tag in lesson.title) ?? "en";
-  let run = saved?.run ?? (runUrl ? { events: [] } : recording);
+  let run = saved?.run ?? recording;
   let position = saved?.position ?? 0;
   let steps = [];
   let playing = false;
@@ -53,13 +57,15 @@
 
   function drawProgress() {
     const failure = steps.find(({ kind }) => kind === "failure");
-    const [verdict, tone] = failure ? ["failure", "bad"] : run.running ? ["running", "warn"] : [run.recorded ? "recorded" : "passed", "good"];
+    const unfinished = run.stopped ? "stopped" : run.running && "running";
+    const [verdict, tone] = failure ? ["failure", "bad"] : unfinished ? [unfinished, "warn"] : [run.recorded ? "recorded" : "passed", "good"];
     set(find("#verdict"), { className: `badge ${tone}`, textContent: word(verdict), hidden: !steps.length });
     set(find("#failure"), { hidden: !failure }).replaceChildren(element("strong", word("failure")), failure?.text[language] ?? "");
+    find("#stopped").hidden = !run.stopped;
     const allowed = "allowed" in player.dataset;
-    set(find("#run"), { hidden: !allowed, disabled: run.running, textContent: word(steps.length && !run.recorded ? "again" : "run"), className: steps.length ? "" : "primary" });
-    find("#replay").hidden = run.recorded || run.running || (steps.length > 0 && !failure);
-    set(find(".empty"), { hidden: steps.length > 0, textContent: word(run.running ? (run.installing ? "installing" : "starting") : allowed ? "invitation" : "readOnly") });
+    set(find("#run"), { hidden: !allowed, disabled: run.running, textContent: word(steps.length && !run.recorded ? "again" : "run"), title: word("invitation") });
+    find("#replay").hidden = run.recorded || run.running || !(failure || run.stopped);
+    set(find(".empty"), { hidden: steps.length > 0 || !run.running, textContent: word(run.installing ? "installing" : "starting") });
     find(".screen").hidden = find(".history").hidden = !steps.length;
     const parts = steps.filter(({ kind }) => kind === "part");
     parts.forEach((part, number) => {
@@ -82,7 +88,7 @@
     stage.draw(step, steps[position - 1]);
   }
 
-  // The console has its own heading and switches.
+  // The console and the site have their own heading and switches.
   function heading() {
     page.lang = language === "zh" ? "zh-CN" : "en";
     document.title = `${lesson.title[language]} · Quorate`;
@@ -94,7 +100,7 @@
       const dark = page.dataset.theme ? page.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
       page.dataset.theme = dark ? "light" : "dark";
     };
-    const logo = set(element("img"), { src: document.querySelector("link[rel=icon]").href, alt: "Quorate", width: 26 });
+    const logo = set(element("img"), { src: document.querySelector("link[rel=icon]").getAttribute("href"), alt: "Quorate", width: 26 });
     const tools = element("div.tools.end", button("language", language === "zh" ? "EN" : "中文", switchLanguage), button("theme", element("span.icon.theme"), switchTheme, word("theme")));
     return element("header.actions", logo, element("h1", lesson.title[language]), tools);
   }
@@ -117,17 +123,19 @@
   }
 
   function build() {
-    const link = set(element("a.end", word("rule")), { href: "#rule", onclick: () => set(find("#rule"), { open: true }) });
+    const link = stage.sourceLink("a.end", word("rule"));
     const narration = element("div.narration", set(element("div"), { id: "sentence", ariaLive: "polite" }), controls());
     player.replaceChildren(
-      runUrl ? "" : heading(),
+      isSingleFile ? heading() : "",
       element("div.actions", element("span.muted", lesson.problem[language]), link, set(element("span"), { id: "verdict" }), button("replay", word("replay"), () => load(recording)), button("run", "", start)),
       set(element("div.notice.bad"), { id: "failure", role: "alert" }),
+      set(element("div.notice.warn", element("strong", word("stopped")), word("left")), { id: "stopped", role: "status" }),
       element("p.card.empty"),
       element("section.card.screen", element("nav.parts"), stage.backdrop(), narration),
       element("section.card.history", element("header", element("h2", word("history"))), element("div.sequence")),
       ...Object.entries(lesson.sources).map(([id, { path, code }]) =>
         set(element("details.card", element("summary", word(id), element("code.muted", path)), element("pre.value", code)), { id })),
+      runUrl && !("allowed" in player.dataset) ? element("p.muted.intro", word("readOnly")) : "",
     );
     builtScene = null;
     draw();
@@ -170,8 +178,10 @@
     const known = run.events.length;
     try {
       const response = await fetch(globalThis.withToken?.(runUrl) ?? runUrl, { method });
-      if (!response.ok) throw new Error(await response.text());
-      run = await response.json();
+      if (response.ok) run = await response.json();
+      // The console has been idle or has restarted since, and has forgotten the run.
+      else if (method === "GET" && response.status < 500) run = { ...run, running: false, stopped: true };
+      else throw new Error(`${response.status} ${response.statusText}`);
     } catch ({ message }) {
       run = { ...run, running: false, error: message };
     }
@@ -187,17 +197,18 @@
   }
 
   addEventListener("keydown", (event) => {
-    if (!steps.length || event.altKey || event.ctrlKey || event.metaKey || event.target.closest("details")) return;
+    if (!steps.length || event.altKey || event.ctrlKey || event.metaKey || document.activeElement.closest("details")) return;
     const index = { ArrowLeft: position - 1, ArrowRight: position + 1, Home: 0, End: steps.length }[event.key];
-    if (index !== undefined) seek(index);
-    else if (event.key === " " && !event.target.closest("button")) toggle();
-    else return;
+    if (index === undefined) return;
+    seek(index);
     event.preventDefault();
   });
-  // The console's switch of the language reloads the page.
-  if (runUrl) addEventListener("pagehide", () => sessionStorage.setItem(runUrl, JSON.stringify({ run, position })));
+  stage.onSpace(toggle);
+  // The switch of the language loads the page again.
+  addEventListener("pagehide", () => isSingleFile || sessionStorage.setItem(storageKey, JSON.stringify({ run: run.recorded ? null : run, position })));
 
   steps = stepsOf(run);
+  position = Math.max(0, Math.min(position, steps.length - 1));
   build();
   if (run.running) poll("GET");
 }

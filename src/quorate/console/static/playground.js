@@ -1,4 +1,4 @@
-// The playground. The page keeps only the list of moves, in its URL. The console replays it (see demos/playground).
+// The playground. The page keeps only the list of moves, in its URL. The console replays it, or python.js (see demos/playground).
 "use strict";
 
 {
@@ -25,7 +25,12 @@
     rule: ["Source of the last rule", "上一步规则的源码"],
     history: ["The latest moves. Click one to go back to it.", "最近的操作。点击某一步可以回到该步。"],
     full: ["This session has reached its limit of moves. Undo some, or start again.", "本次操作已达到步数上限。请撤销几步，或重新开始。"],
-    failed: ["The console cannot make this move", "控制台无法执行这一步"],
+    failed: ["The move could not be made", "无法执行这一步"],
+    damaged: ["This link is damaged", "这个链接已损坏"],
+    kept: ["It was cut, edited, or made with another version of Quorate. Its moves are kept as far as they are valid.", "它被截断或修改过，或者来自另一个版本的 Quorate。其中有效的操作已保留。"],
+    loading: ["Loading Python, which runs the servers' own code in this page…", "正在加载 Python，它会在本页面中运行服务器自己的代码…"],
+    unloaded: ["The playground could not be loaded", "演练场加载失败"],
+    retry: ["Reload the page to try again. It must come from a web server, and not from a file.", "请刷新页面重试。页面必须来自 Web 服务器，不能直接打开文件。"],
     // These keys are the letters of the moves.
     d: ["Deliver", "投递"],
     x: ["Drop", "丢弃"],
@@ -35,6 +40,7 @@
     k: ["Crash", "宕机"],
     r: ["Restart", "重启"],
     e: ["Erase disk", "清空磁盘"],
+    n: ["Let time pass", "让时间流逝"],
   };
   const RUN_MS = 700;
   // Run pauses after this many moves, because two proposers can outbid each other for ever.
@@ -49,7 +55,7 @@
   const { find, word, element, set, button } = stage;
   const parameters = new URLSearchParams(location.search);
 
-  let challenge = challenges[parameters.get("challenge") - 1];
+  let challenge = challenges[Number(parameters.get("challenge")) - 1];
   let moves = [];
   let state;
   // While the page plays by itself, this returns its next move, or nothing.
@@ -59,19 +65,63 @@
   let timer;
   let work = Promise.resolve();
 
+  // The replay
+
+  async function replayInConsole(text) {
+    const response = await fetch(`${player.dataset.api}&moves=${encodeURIComponent(text)}`);
+    if (!response.ok) throw new Error(`${response.status} ${response.statusText}`);
+    return response.json();
+  }
+
+  let worker;
+  const replayInWorker = (text) => new Promise((resolve, reject) => {
+    worker ??= new Worker(player.dataset.worker, { type: "module" });
+    worker.onerror = () => reject(new Error(player.dataset.worker));
+    worker.onmessage = ({ data }) => {
+      if (data.state) resolve(data.state);
+      else if (data.error) reject(new Error(data.error));
+      // With all bytes here, Python still has to start. A bar without a value shows that.
+      else if (data.loaded < Number(player.dataset.size)) find("progress").value = data.loaded;
+      else find("progress").removeAttribute("value");
+    };
+    worker.postMessage({ name: playground.name, moves: text });
+  });
+
+  const replay = player.dataset.worker ? replayInWorker : replayInConsole;
+
+  // The URL
+
+  // Any start of a list of moves is valid too, so only this number shows that a link was cut. It precedes the moves.
+  const checksum = (...texts) => [...texts.join(" ")].reduce((sum, letter) => (31 * sum + letter.codePointAt(0)) % 46649, 0).toString(36);
+
+  function writeUrl() {
+    const [number, text] = [challenge ? String(challenges.indexOf(challenge) + 1) : "", moves.join(".")];
+    // Even an empty list is stated, because a challenge's URL without one means its start.
+    const query = { name: parameters.get("name"), check: checksum(number, text), challenge: number || null, moves: text };
+    history.replaceState(null, "", `?${new URLSearchParams(Object.entries(query).filter(([, value]) => value !== null))}`);
+  }
+
+  async function openUrl() {
+    const [check, number, text] = ["check", "challenge", "moves"].map((name) => parameters.get(name));
+    const list = text === null ? (challenge?.start ?? []) : text.split(".").filter(Boolean);
+    await load(list);
+    const isIntact = moves.length === list.length && (number === null || challenge) && (check === null || check === checksum(number ?? "", text ?? "?"));
+    if (!isIntact) warn("damaged", word("kept"));
+  }
+
+  function warn(key, detail) {
+    set(find("#failure"), { hidden: false }).replaceChildren(element("strong", word(key)), detail);
+    find("#failure").scrollIntoView({ block: "nearest" });
+  }
+
   // Moves
 
   async function load(list) {
-    const url = `${player.dataset.api}&moves=${encodeURIComponent(list.join("."))}`;
-    const response = await fetch(globalThis.withToken?.(url) ?? url);
-    if (!response.ok) throw new Error(await response.text());
-    [state, moves] = [await response.json(), list];
-    const here = new URL(location);
-    if (challenge) here.searchParams.set("challenge", challenges.indexOf(challenge) + 1);
-    else here.searchParams.delete("challenge");
-    // Even an empty list is stated, because a challenge's URL without one means its start.
-    here.searchParams.set("moves", list.join("."));
-    history.replaceState(null, "", here);
+    state = await replay(list.slice(0, playground.movesMax).map((move) => move.slice(0, 4)).join("."));
+    moves = list.slice(0, state.played);
+    find("#failure").hidden = find("#loading").hidden = true;
+    find("#game").hidden = false;
+    writeUrl();
     draw();
   }
 
@@ -84,10 +134,9 @@
       clearTimeout(timer);
       try {
         await load(list);
-        find("#failure").hidden = true;
       } catch ({ message }) {
         automatic = null;
-        set(find("#failure"), { hidden: false }).replaceChildren(element("strong", word("failed")), language === "en" ? message : "");
+        warn("failed", message);
       }
       player.ariaBusy = "false";
       schedule();
@@ -135,8 +184,9 @@
 
   // The page
 
-  function moveButton(move, label = word(move[0])) {
-    const created = button("", label, () => play(move));
+  function moveButton(move, label = state.labels[move]?.[language] ?? word(move[0])) {
+    // The second click of a double click would hit the button that has taken the place of the first.
+    const created = button("", label, ({ detail }) => detail === 2 || play(move));
     created.dataset.move = move;
     return set(created, { disabled: !state.moves.includes(move) });
   }
@@ -150,7 +200,7 @@
     const routes = state.flight.map(({ nodes }) => nodes.join(""));
     const rows = state.flight.map((message, index) => {
       const isOldest = routes.indexOf(routes[index]) === index;
-      return messageRow(message, isOldest ? [..."dxc"].map((verb) => moveButton(verb + routes[index])) : element("small.muted", word("waits")));
+      return messageRow(message, isOldest ? playground.messageVerbs.map((verb) => moveButton(verb + routes[index])) : element("small.muted", word("waits")));
     });
     const swallowed = state.swallowed.map((message) => set(messageRow(message, element("small.muted", word("unreachable"))), { className: "swallowed" }));
     const list = [...rows, ...swallowed];
@@ -159,18 +209,19 @@
 
   function drawTask() {
     const index = challenges.indexOf(challenge);
-    [...find(".parts").children].forEach((tab, number) => set(tab, { ariaCurrent: number === index + 1 ? "step" : null }));
+    for (const [number, tab] of tabs.entries()) tab.ariaCurrent = number === index + 1 ? "step" : null;
     find("#task").textContent = (challenge?.task ?? playground.guarantee)[language];
     find("#hint").textContent = challenge?.hint[language] ?? "";
     find("#show-hint").hidden = find("#solution").hidden = !challenge;
     set(find("#solved"), { hidden: !state.solved[index] }).replaceChildren(element("strong", word("solved")), challenge?.insight[language] ?? "");
+    find("#success").hidden = !state.solved[index];
     const verdict = state.violation ? `${word("violated")}: ${state.violation[language]}` : word("holds");
     set(find("#verdict"), { className: state.violation ? "notice bad" : "badge good", textContent: verdict, title: playground.guarantee[language] });
   }
 
   function drawRule() {
     const { rule } = state;
-    const link = rule && set(element("a", word("source")), { href: "#rule", onclick: () => set(find("#rule"), { open: true }) });
+    const link = rule && stage.sourceLink("a", word("source"));
     const text = moves.length < playground.movesMax ? rule?.text[language] : word("full");
     find("#reason").replaceChildren(text ?? "", link ?? "");
     find("#rule").hidden = !rule;
@@ -179,21 +230,22 @@
   }
 
   function draw() {
-    const focused = document.activeElement.dataset.move;
+    const focused = document.activeElement.getAttribute("data-move");
     const notices = () => player.querySelectorAll(".task .notice:not([hidden])").length;
-    const noticesBefore = notices();
+    const [noticesBefore, wasSolved] = [notices(), !find("#solved").hidden];
     const omitted = moves.length - state.events.filter(({ type }) => type === "Step").length;
     const opening = omitted ? { en: "…", zh: "……" } : playground.firstMove;
-    const steps = stage.stepsOf({ events: [{ type: "Step", kind: "say", text: opening }, ...state.events] });
-    const rows = [false, true].map((hasDisk) => names.filter((_, node) => playground.disks.includes(node) === hasDisk));
+    const events = state.events.map((event) => ({ ...event, caption: playground.captions[event.name] }));
+    const steps = stage.stepsOf({ events: [{ type: "Step", kind: "say", text: opening }, ...events], error: null });
+    const rows = [false, true].map((isLower) => names.filter((_, node) => playground.lowerRow.includes(node) === isLower));
     stage.build(steps, rows, (index) => jump(() => moves.slice(0, omitted + index)));
     names.forEach((name, node) => {
-      const possible = [..."wtkre"].map((verb) => verb + node).filter((move) => state.moves.includes(move));
+      const possible = [..."watkre"].flatMap((verb) => state.moves.filter((move) => move.startsWith(verb + node)));
       if (possible.length) find(`.node[data-name="${name}"]`).append(element("footer", possible.map((move) => moveButton(move))));
     });
-    const links = state.links.map(({ nodes, isCut }) =>
-      set(moveButton((isCut ? "h" : "p") + nodes.join(""), nodes.map((node) => names[node]).join(" – ")), { ariaPressed: isCut }));
-    find(".links").replaceChildren(element("span.muted", word("links")), ...links);
+    const links = state.links.map(({ nodes, ends, isCut }) =>
+      set(moveButton((isCut ? "h" : "p") + nodes.join(""), ends.map((end) => end[language]).join(" – ")), { ariaPressed: isCut }));
+    find(".links").replaceChildren(links.length ? element("span.muted", word("links")) : "", ...links, state.moves.includes("n") ? set(moveButton("n"), { className: "end" }) : "");
     drawTask();
     drawRule();
     drawMessages();
@@ -201,6 +253,8 @@
     find("#count").textContent = `${moves.length} / ${playground.movesMax}`;
     find("#share").textContent = word("share");
     stage.draw(steps.at(-1), steps.at(-2) ?? steps[0]);
+    // The next move would scroll the explanation away.
+    if (!wasSolved && !find("#solved").hidden) automatic = paused = null;
     if (notices() > noticesBefore) find(".task").scrollIntoView({ block: "nearest" });
     else stage.reveal();
     if (focused) (find(`[data-move="${focused}"]`) ?? find("#messages button"))?.focus({ preventScroll: true });
@@ -231,19 +285,27 @@
     button("reset", word("reset"), () => begin(challenge)),
     // A browser offers the clipboard only to pages on localhost or with TLS.
     set(button("share", word("share"), share), { hidden: !navigator.clipboard }),
+    set(button("success", "✓", () => find(".task").scrollIntoView(), word("solved")), { className: "good" }),
     identified("code.muted", "count"),
   );
   const story = set(element("div.story", identified("div", "sentence"), identified("p", "reason")), { ariaLive: "polite" });
   const backdrop = stage.backdrop();
   backdrop.append(element("div.links"));
+  const bar = set(element("progress"), { max: Number(player.dataset.size ?? 1), ariaLabel: word("loading") });
   player.replaceChildren(
     set(hidden("div.notice.bad", "failure"), { role: "alert" }),
+    set(identified("p.card.empty", "loading", word("loading"), bar), { hidden: !player.dataset.worker }),
+    hidden("div", "game"),
+  );
+  find("#game").append(
     element("section.card.screen", element("nav.parts", tabs), task, backdrop, element("div.narration", story, identified("ul", "messages"), transport)),
     identified("details.card", "rule", element("summary", word("rule"), element("code.muted")), element("pre.value")),
     element("p.muted.intro", playground.note[language]),
     element("section.card.history", element("header", element("h2", word("history"))), element("div.sequence")),
   );
-  // The first request leaves a page that works, even if the URL has a move that is not possible.
-  update(() => challenge?.start ?? []);
-  update(() => parameters.get("moves")?.split(".").filter(Boolean));
+  stage.onSpace(() => state && toggle());
+  work = openUrl().catch(({ message }) => {
+    find("#loading").hidden = true;
+    warn("unloaded", `${word("retry")} (${message})`);
+  });
 }

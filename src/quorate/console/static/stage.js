@@ -2,6 +2,7 @@
 "use strict";
 
 // `language` returns "en" or "zh". `ownWords` has the caller's texts in both, by the key that `word` takes.
+// biome-ignore lint/correctness/noUnusedVariables: player.js and playground.js call it.
 function createStage(root, language, ownWords) {
   const WORDS = {
     ...ownWords,
@@ -48,6 +49,27 @@ function createStage(root, language, ownWords) {
 
   const set = Object.assign;
   const button = (id, label, onclick, title = "") => set(element("button", label), { id, onclick, title, ariaLabel: title || null });
+
+  // Returns a link that opens the card with a rule's source. It adds no entry to the browser's history.
+  function sourceLink(name, label) {
+    const onclick = (event) => {
+      event.preventDefault();
+      set(find("#rule"), { open: true }).scrollIntoView();
+    };
+    return set(element(name, label), { href: "#rule", onclick });
+  }
+
+  // Calls `toggle` for Space, unless the reader has moved to a button or a source with the keyboard.
+  function onSpace(toggle) {
+    addEventListener("click", ({ detail }) => {
+      if (detail && document.activeElement instanceof HTMLButtonElement) document.activeElement.blur();
+    });
+    addEventListener("keydown", (event) => {
+      if (event.key !== " " || event.altKey || event.ctrlKey || event.metaKey || document.activeElement.closest("button, details")) return;
+      event.preventDefault();
+      toggle();
+    });
+  }
 
   // The model
 
@@ -119,8 +141,9 @@ function createStage(root, language, ownWords) {
       element(before.facts.get(key)?.value.en === value.en ? "dd" : "dd.changed", value[language()]),
     ));
     const role = node.status !== "down" && node.role?.en && element(`span.badge.${node.leads ? "accent" : "plain"}`, node.role[language()]);
+    const caption = node.caption?.[language()] ?? node.name;
     const status = node.status !== "up" && element("span.badge.bad", word(node.status));
-    return element("div", element("header", element("b", node.name), role, status), facts.length && element("dl", facts), node.log && logOf(node, before));
+    return element("div", element("header", element("b", node.name, caption !== node.name && element("small.muted", caption)), role, status), facts.length && element("dl", facts), node.log && logOf(node, before));
   }
 
   // All but the first child of a card are invisible. They reserve the space for each state, so that nothing moves.
@@ -214,7 +237,7 @@ function createStage(root, language, ownWords) {
     shown = step;
     find(".stage").className = `stage ${toneOf(step)}`;
     for (const card of root.querySelectorAll(".node")) drawCard(card, step, previous);
-    step.scene.forEach(({ index }, row) => set(find(".steps ol").children[row], { hidden: index > step.index, ariaCurrent: index === step.index ? "step" : null }));
+    for (const [row, { index }] of step.scene.entries()) set(find(".steps ol").children[row], { hidden: index > step.index, ariaCurrent: index === step.index ? "step" : null });
     find("#sentence").replaceChildren(
       element("div", element(`span.badge.${toneOf(step)}`, word(step.kind)), step.source && element("code", placeOf(step)), step.source && step.at && element("code.muted.end", `${step.at.toFixed(3)} s`)),
       element("p.text", step.text[language()]),
@@ -239,5 +262,5 @@ function createStage(root, language, ownWords) {
 
   addEventListener("resize", drawMessage);
   document.fonts.addEventListener("loadingdone", drawMessage);
-  return { find, word, element, set, button, stepsOf, rowsOf, backdrop, build, draw, reveal };
+  return { find, word, element, set, button, sourceLink, onSpace, stepsOf, rowsOf, backdrop, build, draw, reveal };
 }

@@ -3,13 +3,13 @@
 "use strict";
 
 function withToken(target) {
-  const url = new URL(target, location);
+  const url = new URL(target, location.href);
   if (url.origin === location.origin) url.searchParams.set("token", localStorage.token);
   return url.href;
 }
 
 {
-  const here = new URL(location);
+  const here = new URL(location.href);
   const presented = here.searchParams.get("token");
   if ("locked" in document.currentScript.dataset) {
     // A reload, a bookmark or a new tab has no token in its URL.
@@ -22,14 +22,14 @@ function withToken(target) {
 }
 
 addEventListener("click", ({ target }) => {
-  const link = target.closest("a[href^='/']");
-  if (link) link.href = withToken(link.href);
+  const link = target instanceof Element && target.closest("a[href^='/']");
+  if (link instanceof HTMLAnchorElement) link.href = withToken(link.href);
 });
 // Use the form's attributes, because an input named "action", for example, hides the property of that name.
 // A GET form replaces the query of its action, so it gets the token as a field instead.
 addEventListener("submit", ({ target: form }) => {
-  if (form.matches("[method=post]")) form.setAttribute("action", withToken(form.getAttribute("action")));
+  if (form instanceof HTMLFormElement && form.matches("[method=post]")) form.setAttribute("action", withToken(form.getAttribute("action")));
 });
 addEventListener("formdata", ({ target: form, formData }) => {
-  if (!form.matches("[method=post]")) formData.set("token", localStorage.token);
+  if (form instanceof HTMLFormElement && !form.matches("[method=post]")) formData.set("token", localStorage.token);
 });

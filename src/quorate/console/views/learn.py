@@ -1,6 +1,6 @@
 """The Learn section. It runs ``quorate demo``, which has its own servers, and passes the events to ``player.js``.
 
-A playground needs no process and no state here, because each request has all the moves.
+A playground needs no process, and no state for each page, because each request has all the moves.
 """
 
 import asyncio
@@ -40,11 +40,12 @@ class DemoRun:
         self.state = "running"
         self._output = b""
         self._error = ""
+        self._was_left = False
         self._wanted_until = time.monotonic() + _LEASE / SECOND
         self._task = asyncio.create_task(self._run(name))
 
     def progress(self) -> dict[str, object]:
-        """Return the events so far, whether more may follow, and the reason if the command failed.
+        """Return the events so far, whether more may follow, the reason if it failed, and whether we have stopped it.
 
         Each call keeps the run alive for another ``_LEASE``.
         """
@@ -55,6 +56,7 @@ class DemoRun:
             "running": self.state != "stopped",
             "installing": self.state == "installing",
             "error": self._error,
+            "stopped": self._was_left,
         }
 
     async def close(self) -> None:
@@ -77,9 +79,11 @@ class DemoRun:
                 while process.returncode is None:
                     await asyncio.sleep(_POLL_INTERVAL / SECOND)
                     if process.poll() is None and time.monotonic() > self._wanted_until:
+                        self._was_left = True
                         process.terminate()
-                    self._output = _contents(output.fileno())
-                if process.returncode:
+                    if not self._was_left:  # The command reports its termination as a failure.
+                        self._output = _contents(output.fileno())
+                if process.returncode and not self._was_left:
                     reason = _contents(errors.fileno()).decode(errors="replace").strip()
                     self._error = reason or f"quorate demo has ended with status {process.returncode}"
         except OSError as error:

@@ -1,4 +1,4 @@
-"""The playground: the production cores of Paxos, Zab and two-phase commit, on a network that the reader controls.
+"""The playground: the production cores of each mechanism, on a network that the reader controls.
 
 A ``world.World`` has the nodes and the messages in flight, and changes by one move at a time. It is deterministic, so
 the list of moves is the whole state of a session. ``session`` replays that list for each request of the page.

@@ -21,6 +21,8 @@ class Verb(StrEnum):
     RESTART = "r"
     ERASE = "e"
     WAIT = "n"
+    ACT = "a"
+    """An ``Action`` of one playground. Its numbers are those of the node and of the action."""
 
 
 _MOVE: Final = re.compile(f"([{''.join(Verb)}])([0-9]{{0,2}})")

@@ -1,11 +1,13 @@
 """The client and the guarantee of a replicated log, which Paxos and Zab share."""
 
 from abc import abstractmethod
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from quorate.demos.events import LogItem, NodeState, Text, phrase, term
-from quorate.demos.playground.world import CLIENT, Message, World
+from quorate.demos.playground.world import CLIENT, Message, World, facts
 from quorate.demos.replica_log import ReplicaLog
+
+GUARANTEE: Final = "No acknowledged write is lost, and all members commit the same entries in the same order."
 
 
 class LogView(NamedTuple):
@@ -76,12 +78,12 @@ class ReplicatedLog(World):
             log = [LogItem(name, "committed" if name in self.acknowledged else "pending") for name in self.writes]
             acknowledged = ", ".join(sorted(self.acknowledged)) or "none"
             return NodeState(self.names[node], facts=[(term("acknowledged"), term(acknowledged))], log=log)
-        role, facts = self._member_state(node)
+        role, known = self._member_state(node)
         return NodeState(
             self.names[node],
             term(role),
             self._takes_writes(node),
-            facts=[(term(label), term(value)) for label, value in facts.items()],
+            facts=facts(known),
             log=self._shown[node].ranges(),
             marker=term("commit point"),
         )

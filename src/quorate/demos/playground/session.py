@@ -8,15 +8,16 @@ from typing import Final
 
 from quorate.demos import MECHANISMS, page
 from quorate.demos.events import Event, NodeState, as_json, term
-from quorate.demos.playground.challenges import PLAYGROUNDS
+from quorate.demos.playground.challenges import MODULES, load
 from quorate.demos.playground.moves import Move, Verb
 from quorate.demos.playground.world import Message, World
 from quorate.errors import UsageError
 
 MOVES_MAX: Final = 400
-"""The length of a session. Each request replays it, and a URL holds it."""
+"""The length of a session. Undo replays it, and a URL holds it."""
 SEPARATOR: Final = "."
 _STEPS_SHOWN: Final = 60
+_DEFINITIONS: Final = (ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 
 
 def expand(world: World, script: str) -> list[str]:
@@ -39,11 +40,12 @@ def expand(world: World, script: str) -> list[str]:
 @cache
 def describe_all() -> dict[str, dict[str, object]]:
     """Return the parts of each playground's page that no move changes, by its name."""
-    return {name: _describe(name) for name in PLAYGROUNDS}
+    return {name: describe(name) for name in MODULES}
 
 
-def _describe(name: str) -> dict[str, object]:
-    playground, challenges = PLAYGROUNDS[name], []
+def describe(name: str) -> dict[str, object]:
+    """Return the parts of one playground's page that no move changes."""
+    playground, challenges = load(name), []
     for challenge in playground.challenges:
         world = playground.world()
         texts = {key: term(getattr(challenge, key)) for key in ("title", "task", "hint", "insight")}
@@ -54,48 +56,85 @@ def _describe(name: str) -> dict[str, object]:
         "guarantee": term(playground.guarantee),
         "firstMove": term(playground.first_move),
         "note": term(playground.note),
+        "name": name,
         "names": playground.world.names,
-        "disks": playground.world.disks,
+        "captions": {each: term(each) for each in playground.world.names},
+        "lowerRow": playground.world.lower_row or playground.world.disks,
+        "messageVerbs": playground.world.message_verbs,
         "challenges": challenges,
         "movesMax": MOVES_MAX,
     }
 
 
+class _Session:
+    """A world, and the moves that have led to it."""
+
+    def __init__(self, name: str) -> None:
+        self._challenges = load(name).challenges
+        self.world: World = load(name).world()
+        self.moves: list[str] = []
+        self.solved = [False] * len(self._challenges)
+
+    def play(self, text: str) -> None:
+        """Make a move. Raises UsageError, and then changes nothing."""
+        self.world.play(Move.parse(text))
+        self.moves.append(text)
+        goals = zip(self.solved, self._challenges, strict=True)
+        self.solved = [was or bool(each.is_solved(self.world)) for was, each in goals]
+
+
+_latest: Final[dict[str, _Session]] = {}
+"""The last session of each playground. Most requests add one move to it. A thread removes it while it uses it."""
+
+
 def replay(name: str, moves: str) -> dict[str, object]:
     """Return the state after these moves, which are joined by ``SEPARATOR``.
 
+    The replay ends before a move that is malformed, not possible or beyond ``MOVES_MAX``. "played" counts the others.
+
     Raises:
-        UsageError: The name is unknown, a move is malformed or not possible, or there are more than ``MOVES_MAX``.
+        UsageError: The name is unknown.
     """
-    if name not in PLAYGROUNDS:
-        raise UsageError(f"there is no playground {name[:40]!r}, expected one of {', '.join(PLAYGROUNDS)}")
-    texts = moves.split(SEPARATOR) if moves else []
-    if len(texts) > MOVES_MAX:
-        raise UsageError(f"the session has {len(texts)} moves, expected at most {MOVES_MAX}")
-    playground = PLAYGROUNDS[name]
-    world: World = playground.world()
-    solved = [False] * len(playground.challenges)
+    if name not in MODULES:
+        raise UsageError(f"there is no playground {name[:40]!r}, expected one of {', '.join(MODULES)}")
+    texts = moves.split(SEPARATOR)[:MOVES_MAX] if moves else []
+    session = _latest.pop(name, None)
+    if session is None or session.moves != texts[:-1]:
+        session = _Session(name)
+    world = session.world
     before: list[NodeState] = []
-    for number, text in enumerate(texts, 1):
-        if number == len(texts):
-            before = _states(world)
-        world.play(Move.parse(text))
-        solved = [was or bool(each.is_solved(world)) for was, each in zip(solved, playground.challenges, strict=True)]
+    try:
+        for text in texts[len(session.moves) :]:
+            if len(session.moves) == len(texts) - 1:
+                before = _states(world)
+            session.play(text)
+    except UsageError:
+        return replay(name, SEPARATOR.join(session.moves))
     # The page marks what the last step has changed, so it needs only the last two states.
     events: list[Event] = [*world.steps[-_STEPS_SHOWN:-1], *before, *world.steps[-1:], *_states(world)]
     has_room = len(texts) < MOVES_MAX
+    possible = world.moves() if has_room else []
     following = world.next_move() if has_room else None
-    return {
+    state: dict[str, object] = {
+        "played": len(texts),
         "events": list(map(as_json, events)),
         "flight": _messages(world.flight),
         "swallowed": _messages([each for each in world.sent if not world.reaches(each.sender, each.receiver)]),
-        "links": [{"nodes": link, "isCut": link in world.cuts} for link in world.links()],
-        "moves": list(map(str, world.moves())) if has_room else [],
+        "links": [
+            {"nodes": link, "ends": list(map(world.end_name, link)), "isCut": link in world.cuts}
+            for link in world.links()
+        ],
+        "moves": list(map(str, possible)),
+        "labels": {
+            str(move): world.actions(move.nodes[0])[move.nodes[1]].label for move in possible if move.verb is Verb.ACT
+        },
         "next": following and str(following),
         "rule": world.rule and {"text": term(world.rule.text), **source_of(world.rule.source)},
         "violation": world.violation,
-        "solved": solved,
+        "solved": session.solved,
     }
+    _latest[name] = session
+    return state
 
 
 def _states(world: World) -> list[NodeState]:
@@ -116,9 +155,7 @@ def source_of(function: str) -> dict[str, str]:
     text = file.read_text(encoding="utf-8")
     definitions = ast.parse(text).body
     for part in name.split("."):
-        (found,) = (
-            each for each in definitions if isinstance(each, ast.ClassDef | ast.FunctionDef) and each.name == part
-        )
+        (found,) = (each for each in definitions if isinstance(each, _DEFINITIONS) and each.name == part)
         definitions = found.body
     lines = [line[found.col_offset :] for line in text.splitlines()[found.lineno - 1 : found.end_lineno]]
     return {"path": f"{page.source_path(module)}:{found.lineno}", "code": "\n".join(lines)}

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, cast
 from quorate.common.time_units import SECOND
 from quorate.demos.events import EntryState, LogItem, NodeState, Text, phrase, term
 from quorate.demos.playground.banks import BankServer, Decisions
-from quorate.demos.playground.world import CLIENT, Message, Rule, World
+from quorate.demos.playground.world import CLIENT, Message, Rule, World, facts
 from quorate.errors import QuorateError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.errors import AbortedError, NotYetAppliedError, ParticipantError
@@ -366,12 +366,6 @@ class TwoPhaseCommit(World):
     def _erase(self, node: int) -> None:
         (self.banks[node].branches if node in self.banks else self._log.stored).clear()
 
-    def _lose(self, message: Message) -> None:
-        """Do nothing: only a timeout tells the sender."""
-
-    def _repair(self, one: int, other: int) -> None:
-        """Do nothing: each request stands for itself."""
-
     def _check(self) -> Text | None:
         for gtid, name in self._transactions.items():
             states = {self.outcomes.get(name), *(bank.outcome(gtid) for bank in self.banks.values())}
@@ -395,7 +389,7 @@ class TwoPhaseCommit(World):
             role = term("working" if self._processes[node].running else "idle")
             return NodeState(name, role, leads=node == COORDINATOR)
         bank = self.banks[node]
-        facts = {
+        known = {
             "balance": bank.balance,
             "locks": "held" if bank.in_doubt else "none",
             "in doubt": "yes" if bank.in_doubt else "no",
@@ -403,7 +397,7 @@ class TwoPhaseCommit(World):
         return NodeState(
             name,
             term("participant"),
-            facts=[(term(label), term(value)) for label, value in facts.items()],
+            facts=facts(known),
             log=entries({names[gtid]: state for gtid, state in bank.branches.items()}),
         )
 

@@ -5,12 +5,12 @@ order, like a TCP connection. A cut link loses messages silently. A write to a d
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from itertools import combinations
 from typing import ClassVar, Final, NamedTuple
 
-from quorate.demos.events import Kind, NodeState, Step, Text, phrase
+from quorate.demos.events import Kind, NodeState, Step, Text, phrase, term
 from quorate.demos.playground.moves import Move, Verb
 from quorate.errors import UsageError
 
@@ -28,6 +28,13 @@ class Rule(NamedTuple):
     source: str
 
 
+class Action(NamedTuple):
+    """A button on a node's card. ``run`` adds the step of its move."""
+
+    label: Text
+    run: Callable[[], Rule | None]
+
+
 @dataclass(frozen=True, eq=False)
 class Message:
     """A message in flight. ``body`` is for the receiver, and ``connection`` tells the connections of a link apart."""
@@ -42,8 +49,13 @@ class Message:
         return {self.sender, self.receiver} == {one, other}
 
 
+def facts(values: Mapping[str, object]) -> list[tuple[Text, Text | None]]:
+    """Return the ``facts`` of a ``NodeState``."""
+    return [(term(label), term(value)) for label, value in values.items()]
+
+
 class World(ABC):
-    """The nodes of one protocol, and the messages between them. Node 0 is the client.
+    """The nodes of one protocol, and the messages between them. Node 0 never fails, and is usually the client.
 
     Attributes:
         steps: One sentence for each move so far.
@@ -56,6 +68,9 @@ class World(ABC):
     names: ClassVar[tuple[str, ...]]
     disks: ClassVar[tuple[int, ...]]
     """The nodes that have a disk."""
+    lower_row: ClassVar[tuple[int, ...]] = ()
+    """The nodes that the page shows below the others, if these are not the ones with a disk."""
+    message_verbs: ClassVar[tuple[Verb, ...]] = (Verb.DELIVER, Verb.DROP, Verb.DUPLICATE)
 
     def __init__(self) -> None:
         self.servers = range(1, len(self.names))
@@ -76,51 +91,67 @@ class World(ABC):
         """Return all that the page shows of a node, except its status."""
 
     @abstractmethod
-    def _takes_writes(self, node: int) -> bool: ...
-
-    @abstractmethod
-    def _write(self, node: int, name: str) -> Rule: ...
-
-    @abstractmethod
     def _receive(self, message: Message) -> Rule | None: ...
-
-    @abstractmethod
-    def _deadline(self, node: int) -> int | None:
-        """Return the time of a running node's next timer, in nanoseconds on its own clock."""
-
-    @abstractmethod
-    def _tick(self, node: int) -> Rule | None:
-        """Fire that timer. Return None if that has no visible effect."""
-
-    @abstractmethod
-    def _crash(self, node: int) -> None: ...
-
-    @abstractmethod
-    def _start(self, node: int) -> Rule | None: ...
-
-    @abstractmethod
-    def _erase(self, node: int) -> None: ...
-
-    @abstractmethod
-    def _lose(self, message: Message) -> Rule | None:
-        """React to a dropped message."""
-
-    @abstractmethod
-    def _repair(self, one: int, other: int) -> Rule | None: ...
 
     @abstractmethod
     def _check(self) -> Text | None:
         """Note the effects of a move, and return how they violate the guarantee, or None."""
 
-    @abstractmethod
+    def actions(self, node: int) -> dict[int, Action]:
+        """Return the moves of a running node that only this playground has, and that are possible now, by a digit."""
+        return {}
+
+    def _takes_writes(self, node: int) -> bool:
+        return False
+
+    def _write(self, node: int, name: str) -> Rule:
+        raise NotImplementedError
+
+    def _deadline(self, node: int) -> int | None:
+        """Return the time of a running node's next timer, in nanoseconds on its own clock."""
+        return None
+
+    def _tick(self, node: int) -> Rule | None:
+        """Fire that timer. Return None if that has no visible effect."""
+        raise NotImplementedError
+
+    def _can_crash(self, node: int) -> bool:
+        return True
+
+    def _crash(self, node: int) -> None:
+        raise NotImplementedError
+
+    def _start(self, node: int) -> Rule | None:
+        raise NotImplementedError
+
+    def _erase(self, node: int) -> None:
+        raise NotImplementedError
+
+    def _lose(self, message: Message) -> Rule | None:
+        """React to a dropped message. By default, only a timeout tells the sender."""
+        return None
+
+    def _repair(self, one: int, other: int) -> Rule | None:
+        """React to a repaired link. By default, each request stands for itself."""
+        return None
+
     def _is_idle(self) -> bool:
         """Return whether time alone changes nothing that matters, given that no message is in flight."""
+        return True
 
     # ---- The network
 
     def reaches(self, one: int, other: int) -> bool:
         """Return whether both nodes run, and their link is not cut."""
-        return not self.down & {one, other} and (min(one, other), max(one, other)) not in self.cuts
+        return not self.down & {one, other} and self._link(one, other) not in self.cuts
+
+    def _link(self, one: int, other: int) -> tuple[int, ...]:
+        """Return the link that carries the messages between two nodes."""
+        return min(one, other), max(one, other)
+
+    def end_name(self, end: int) -> Text:
+        """Return the name of one end of a link."""
+        return term(self.names[end])
 
     def links(self) -> list[tuple[int, ...]]:
         """Return the links that can be cut."""
@@ -142,7 +173,7 @@ class World(ABC):
     def moves(self) -> list[Move]:
         """Return the moves that are possible now."""
         routes = dict.fromkeys((message.sender, message.receiver) for message in self.flight)
-        moves = [Move(verb, route) for route in routes for verb in (Verb.DELIVER, Verb.DROP, Verb.DUPLICATE)]
+        moves = [Move(verb, route) for route in routes for verb in self.message_verbs]
         moves += [Move(Verb.REPAIR if link in self.cuts else Verb.CUT, link) for link in self.links()]
         for node in self.servers:
             if node in self.down:
@@ -151,9 +182,11 @@ class World(ABC):
                 verbs = {
                     Verb.WRITE: len(self.writes) < len(WRITES) and self._takes_writes(node),
                     Verb.TIMEOUT: self._deadline(node) is not None,
-                    Verb.CRASH: True,
+                    Verb.CRASH: self._can_crash(node),
                 }
             moves += [Move(verb, (node,)) for verb, possible in verbs.items() if possible]
+        running = (node for node in range(len(self.names)) if node not in self.down)
+        moves += [Move(Verb.ACT, (node, number)) for node in running for number in self.actions(node)]
         if any(move.verb is Verb.TIMEOUT for move in moves):
             moves.append(Move(Verb.WAIT))
         return moves
@@ -181,6 +214,7 @@ class World(ABC):
             Verb.RESTART: self._on_restart,
             Verb.ERASE: self._on_erase,
             Verb.WAIT: lambda: self._on_timeout(*self.servers),
+            Verb.ACT: lambda node, number: self.actions(node)[number].run(),
         }
         self.rule = actions[move.verb](*move.nodes)
         violation = self._check()
@@ -206,16 +240,17 @@ class World(ABC):
         self.flight.insert(self.flight.index(message) + 1, copy)
         self._step("fault", phrase("The network duplicates a message: {message}", message=message.text))
 
-    def _on_cut(self, one: int, other: int) -> None:
+    def _on_cut(self, one: int, other: int) -> Rule | None:
         self.cuts.add((one, other))
-        self._discard(lambda message: message.uses(one, other))
+        self._discard(lambda message: self._link(message.sender, message.receiver) == (one, other))
         text = "The link between {one} and {other} is cut. It drops all messages, and neither node gets an error."
-        self._step("fault", phrase(text, one=self.names[one], other=self.names[other]))
+        self._step("fault", phrase(text, one=self.end_name(one), other=self.end_name(other)))
+        return None
 
     def _on_repair(self, one: int, other: int) -> Rule | None:
         self.cuts.remove((one, other))
         text = "The link between {one} and {other} is repaired."
-        self._step("event", phrase(text, one=self.names[one], other=self.names[other]))
+        self._step("event", phrase(text, one=self.end_name(one), other=self.end_name(other)))
         return self._repair(one, other)
 
     def _on_write(self, node: int) -> Rule:

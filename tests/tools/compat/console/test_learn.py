@@ -90,7 +90,7 @@ def test_the_mouse_and_the_keyboard_play_and_step(page: Page, tmp_path: Path) ->
     picture = text_of(page, ".stage")
     click(page, "#back")
     assert text_of(page, "#sentence .text") == steps[-3].text["en"]
-    click(page, "#next")
+    page.click("#next")
     assert text_of(page, ".stage") == picture
     page.press(" ", 32)
     page.until(f"document.querySelector('#count').textContent.startsWith('{len(steps)} /')")
@@ -126,7 +126,7 @@ def test_a_read_only_console_plays_recordings_but_runs_no_demo(page: Page) -> No
         assert get(ui.url + RUN, body=b"run").status == 405
         assert get(ui.url + RUN).status == 404
         page.open(ui.url + url("learn/demo", name="zab"))
-        click(page, "#replay")
+        assert page.run("document.querySelector('.node') !== null")
         assert text_of(page, "#verdict").startswith("Recorded run")
 
 
@@ -148,18 +148,27 @@ def test_the_console_runs_a_demo_until_its_page_is_closed(
             supervisor = psutil.Process(up.process.pid)
             processes, files = set(supervisor.children(recursive=True)), os.listdir(folder)
             click(page, "#run")
-            page.until("document.querySelector('.node') !== null")
+            page.until("document.querySelector('#verdict').innerText == 'Running' && !!document.querySelector('.node')")
             started = set(supervisor.children(recursive=True)) - processes
             # The demo must not end by itself.
             next(process for process in started if "quorate.demos" in process.cmdline()).suspend()
             page.open("about:blank")
             wait_until(lambda: not any(map(is_alive, started)), TIMEOUT_S, "the end of the demo's processes")
             page.open(page_of(console, url("learn/demo", name="paxos")))
-            page.until("document.querySelector('#failure').innerText.includes('stopped before its end')")
+            page.until("!document.querySelector('#stopped').hidden")
+            assert page.run("['#failure', '#replay'].map((id) => document.querySelector(id).hidden)") == [True, False]
             page.until("!document.querySelector('#run').disabled")
             assert (set(supervisor.children(recursive=True)), os.listdir(folder)) == (processes, files)
         finally:
             up.end()
+
+
+def test_the_console_runs_a_demo_to_its_end(page: Page) -> None:
+    with Ui("--kv", f"127.0.0.1:{free_ports(1)[0]}", "--write") as ui:
+        page.open(page_of(ui.printed, url("learn/demo", name="paxos")))
+        click(page, "#run")
+        page.until("!document.querySelector('#run').disabled")
+        assert text_of(page, "#verdict") == "All checks passed"
 
 
 def is_alive(process: psutil.Process) -> bool:
