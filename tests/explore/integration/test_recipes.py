@@ -32,7 +32,7 @@ LIKE_CORPUS = ("sql_check_then_act", "sql_stale_row_saved", "sql_two_schedulers"
 """The bugs that only ``make soak`` searches, because ``test_corpus`` replays one of the same kind."""
 NO_RACES = "races = false\n"
 SCENARIOS = sorted(RECIPES.glob("*.toml"))
-SPRING = ("spring/explore", "spring/idempotency", "spring/schedulers")
+SPRING = ("spring/explore", "spring/idempotency", "spring/schedulers", "spring_failover/kafka", "spring_failover/redis")
 
 pytestmark = pytest.mark.timeout(1200)
 
@@ -91,7 +91,7 @@ def test_each_recipe_shows_lines_of_its_program() -> None:
 
 def test_each_program_has_its_findings_and_a_page() -> None:
     assert [*(path.stem for path in SCENARIOS), *SPRING] == list(EXPECTED)
-    programs = [path.stem for path in (*SCENARIOS, *RECIPES.glob("spring/src/**/*.java"))]
+    programs = [path.stem for path in (*SCENARIOS, *RECIPES.glob("spring*/src/**/*.java"))]
     assert [name for name in programs if not name.startswith("guide_") and name not in PAGE.read_text()] == []
 
 

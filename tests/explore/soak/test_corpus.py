@@ -18,6 +18,7 @@ from tests.support.processes import PACKAGES, ROOT
 
 PROGRAMS = {("corpus", name): CORPUS for name in EXPECTED_FINDINGS["corpus"]}
 PROGRAMS |= {("recipes", name): ROOT / "examples/recipes" for name in EXPECTED_FINDINGS["recipes"] if "/" in name}
+PROGRAMS |= {("examples", name): ROOT / "examples" for name in EXPECTED_FINDINGS["examples"]}
 
 pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("mysql_on_path")]
 

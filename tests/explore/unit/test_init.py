@@ -156,6 +156,14 @@ def test_a_profile_with_a_server_replaces_that_with_an_embedded_database(tmp_pat
     assert (scenario.services, scenario.schema, scenario.openapi) == (("postgres",), "", "/shop/v3/api-docs")
 
 
+def test_spring_gets_its_sentinels_and_eureka(tmp_path: Path) -> None:
+    files = {
+        "pom.xml": pom("spring-boot-starter-data-redis", "spring-cloud-starter-netflix-eureka-client"),
+        f"{RESOURCES}/application.properties": "spring.data.redis.sentinel.master=main",
+    }
+    assert sorted(drafted(tmp_path, SPRING | files).services) == ["eureka", "redis", "sentinel"]
+
+
 def test_the_schema_is_in_the_servers_dialect(tmp_path: Path) -> None:
     files = {f"db/{name}/schema.sql": TABLE for name in ("firebird", "hsqldb", "mysql")}
     assert drafted(tmp_path, SPRING | files).schema.startswith("cat db/mysql/schema.sql | ")

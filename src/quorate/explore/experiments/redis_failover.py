@@ -15,7 +15,7 @@ from quorate.explore.common.language import tr
 from quorate.explore.experiments.race import compete
 from quorate.explore.explain.causes import Anomaly, Assumption
 from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
-from quorate.explore.run.run import Run
+from quorate.explore.run.run import Caller, Run
 
 _RECONNECTION: Final = 2.0
 """The seconds that clients get to find the new master. Redisson asks the sentinels once a second."""
@@ -59,7 +59,7 @@ class RedisFailover(ExperimentKind):
         run.traffic.note("redis", tr("fails over to a replica that lacks the latest writes"))
         await deployment.wait_at_most(_RECONNECTION)
         if trace.hit is not lost:
-            untested_reason = await compete(experiment, run)
+            untested_reason = await (_contend if experiment.competitor else compete)(experiment, run)
             run.resume()
             return untested_reason
         await deployment.wait_until(run.have_callers_ended)
@@ -85,13 +85,44 @@ def _while_held(experiment: Experiment, workload: Workload, surroundings: Surrou
             )
 
 
+async def _contend(experiment: Experiment, run: Run) -> str | None:
+    """Let the competitor run during the pause. That proves nothing unless it gets through to the new master."""
+    deployment = run.deployment
+
+    def has_reached_master() -> bool:
+        holder = run.trace.hit.tap if run.trace.hit and experiment.second_copies else None  # It may renew its lock.
+        calls = [call for call in run.trace.after_hit if call.point.service == "redis" and call.tap is not holder]
+        return any(call.footprint and call.operation.outcome and not call.operation.outcome.error for call in calls)
+
+    async def attempt() -> str | None:
+        count, untested_reason = len(run.callers), await compete(experiment, run)
+        if len(run.callers) == count:
+            return untested_reason
+        caller = run.callers[-1]  # Its client may sleep between attempts, which looks like a block.
+        await deployment.wait_at_most(waits.RESPONSE_WAIT, lambda: has_reached_master() or caller.has_ended())
+        await deployment.wait_at_most(waits.PAUSE_MAX, caller.has_ended)
+        return None if has_reached_master() else untested_reason or f"{caller.name} did not reach the new master"
+
+    untested_reason = await attempt()
+    if untested_reason and run.callers[1:] and _has_failed_in_vain(run.callers[-1], run):
+        run.callers.pop()
+        await deployment.wait_at_most(_RECONNECTION)
+        return await attempt()
+    return untested_reason
+
+
+def _has_failed_in_vain(caller: Caller, run: Run) -> bool:
+    """Return whether an action has failed without any effect, as on a connection to the old master."""
+    has_effect = any(step.is_effect for step in run.trace.steps[caller.first_step :])
+    return caller.has_ended() and not (has_effect or caller.result.succeeded or 0 < caller.result.status < 500)
+
+
 async def _go_on(action: str, run: Run) -> None:
-    """Run the next action. An attempt that fails without any effect, as on an old connection, is left out."""
+    """Run the next action. Attempts that fail in vain are left out."""
     for delay in run.deployment.timer_wait, waits.SLOW_TIMER, 0.0:
         caller = run.call(action)
         await run.deployment.wait_until(caller.has_ended)
-        has_effect = any(step.is_effect for step in run.trace.steps[caller.first_step :])
-        if not delay or has_effect or caller.result.succeeded or 0 < caller.result.status < 500:
+        if not delay or not _has_failed_in_vain(caller, run):
             return
         run.callers.remove(caller)
         await run.deployment.wait_at_most(delay)

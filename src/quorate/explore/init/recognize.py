@@ -24,6 +24,7 @@ _LIBRARIES: Final = {
     "kafka": r"kafka|sarama",
     "zookeeper": r"zookeeper|kazoo|curator",
     "consul": r"consul",
+    "eureka": r"eureka[-_]?(js-)?client",
 }
 _IMAGES: Final = {
     "postgres": r"postgres|postgis|pgvector",

@@ -49,6 +49,8 @@ def _apply(draft: Draft, project: Project, settings: SpringSettings) -> None:
         service, port, draft.database = settings.server.groups()
         has_own_port = port not in (None, "3306", "5432") and 0 < int(port) < 1 << 16
         draft.services = [f"{service}:{port}" if has_own_port else service]
+    if settings.get("spring.data.redis.sentinel.master") or settings.get("spring.redis.sentinel.master"):
+        draft.services = [*draft.services, "sentinel"]
     mode = settings.get("spring.sql.init.mode") or settings.get("spring.datasource.initialization-mode")
     packaged = [path for path in project.files("schema*.sql") if path.parent.match("main/resources")]
     named = settings.get("spring.sql.init.schema-locations") or settings.get("spring.datasource.schema")
