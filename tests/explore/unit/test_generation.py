@@ -134,7 +134,7 @@ def test_a_refusal_that_writes_is_known_by_the_code_of_other_refusals() -> None:
 # ---- Values
 
 SEED = [
-    row("tb_goods_category", category_id="5", category_name="hats"),
+    row("tb_goods_category", category_id="5", category_name="hats", telephone="6085551023"),
     row("tb_goods_info", goods_id="7", goods_name="bowler", goods_category_id="5", price="12.50", weight="400638"),
     row("tb_order", order_id="3", order_no="A 1/2", order_status="0"),
     row("tb_order_item", order_item_id="4", order_id="3", goods_id="7"),
@@ -161,6 +161,10 @@ def test_a_new_row_copies_an_old_one_except_for_its_id_and_name() -> None:
     assert body == {"goodsCategoryId": 5, "price": 12.5, "weight": "400638"}
     assert name != "bowler"
     assert len(name) <= 6
+
+
+def test_a_copied_phone_number_keeps_its_form() -> None:
+    assert json.loads(filled(with_body("POST /category", Field("telephone"))).body) == {"telephone": "6085550001"}
 
 
 def test_a_request_names_an_existing_row() -> None:

@@ -247,7 +247,7 @@ class _Form:
         usual = _usual_text(field.format or name, column_type, serial)
         is_unique = bool(_OFTEN_UNIQUE.search(name) or (layout and name in layout.unique))
         if self._style.varies_names and (is_unique or "email" in (field.format or name)):
-            texts = [*([] if usual else [_varied(text, serial, field) for text in texts]), usual, *texts]
+            texts = [*(_varied(text, serial, field) for text in texts if text.isdigit() or not usual), usual, *texts]
         texts += [usual, _varied("text", serial, field).ljust(min(int(field.low or 0), _TEXT_MAX), "a")]
         return next((text for text in texts if text and field.allows(text)), texts[-1])
 
