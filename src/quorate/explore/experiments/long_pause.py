@@ -76,7 +76,7 @@ def _is_same_data(claim: Step, step: Step) -> bool:
 
 
 def _writes_under_lease(workload: Workload, name: str, app: AppTraits) -> dict[Step, Step]:
-    """Return the writes of an app that a lease may protect, each with the effect that has taken or renewed it."""
+    """Return the writes of an app that a lease may protect, each with the effect that has taken it."""
     own = [step for step in workload.steps if step.point.app == name]
     found: dict[Step, Step] = {}
     began = 0
@@ -94,9 +94,6 @@ def _writes_under_lease(workload: Workload, name: str, app: AppTraits) -> dict[S
         else:
             continue
         found = dict.fromkeys((step for step in held if step.in_request == claim.in_request), claim) | found
-    for renewal in workload.heartbeats:
-        if renewal.point.app == name and _may_take_lease([renewal]):
-            found = dict.fromkeys((step for step in own if not step.in_request), renewal) | found
     return {step: claim for step, claim in found.items() if step.footprint.writes and not step.is_poll}
 
 
@@ -114,7 +111,7 @@ async def _lease(experiment: Experiment, run: Run) -> tuple[Assumption, bool] | 
     seed, kind = set(run.seed), EntryKind.ROW if claim.point.traits.is_sql else EntryKind.KEY
     data = [entry for entry in await run.deployment.servers.read() if entry.kind is kind]
     named = [entry for entry in data if is_named(entry.resource, claim.point.names)]
-    claimed = [entry for entry in named if claim.is_heartbeat or entry not in seed]
+    claimed = [entry for entry in named if entry not in seed]
     # A script may build the name of its lock itself.
     unnamed = [entry for entry in data if entry.ttl and entry not in seed and not claim.footprint.is_exact]
     now = clocks.unix_time()
