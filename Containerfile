@@ -6,10 +6,10 @@
 #
 # Without `--format docker`, podman and buildah drop the HEALTHCHECK of the default image.
 #
-# BASE is an image with Python 3.11 or newer. PIP_INDEX_URL overrides pip's default package index. The
+# BASE is an image with Python 3.15 or newer. PIP_INDEX_URL overrides pip's default package index. The
 # images run the full build, which takes minutes to compile; `--build-arg BUILD=default` takes seconds.
 
-ARG BASE=python:3.13-slim
+ARG BASE=python:3.15-slim
 
 # Only this stage has a compiler and the build tools.
 FROM ${BASE} AS build

@@ -6,7 +6,6 @@ Usage: conventions.py [PATH ...]. With paths, only the problems in those files a
 - Two public classes in one package have different names, except for blocking and asyncio variants.
 - An ``Args:`` section names only parameters that exist. In the API reference, a function with three or more parameters
   describes each of them, or refers to its asyncio variant.
-- A regular expression has no possessive quantifier on a group, which Python before 3.11.5 matches wrongly.
 - Only ``common/time_units.py`` defines time units, and no constant has a unit such as ``_MS`` in its name.
 - A core does not read the clock, and imports only the types ``Random`` and ``UUID`` from ``random`` and ``uuid``.
 - Only ``runtime/process/syscalls.py`` and a few modules of the search use calls that macOS lacks.
@@ -34,8 +33,6 @@ UNDESCRIBED_PARAMETERS_MAX = 2
 COMMANDS = PACKAGE / "cli/commands"
 """This folder has one module for each subcommand, however many there are."""
 
-POSSESSIVE_GROUP = re.compile(r"\)[*+?]\+")
-"""Python before 3.11.5, such as Debian 12's, matches these wrongly (gh-106052). Atomic groups work."""
 COMPONENT = re.compile(r"(servers|clients)/\w+|cluster/(compose|inspection|uniform)|\w+")
 """Matches the start of a path in the package or in the laboratory. Class names are unique within a component."""
 CORE = re.compile(r"common|servers/\w+|clients/(zookeeper|sentinel)")
@@ -93,12 +90,6 @@ def identifiers(tree: ast.AST) -> Iterator[tuple[str, int]]:
             yield node.id, node.lineno
         elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
             yield node.attr, node.lineno
-
-
-def check_patterns(path: Path, source: str) -> Iterator[Problem]:
-    for number, line in enumerate(source.split("\n"), 1):
-        if POSSESSIVE_GROUP.search(line):
-            yield path, number, "a group has a possessive quantifier; expected an atomic group, such as (?>(?:ab)*)"
 
 
 def check_timings(path: Path, source: str) -> Iterator[Problem]:
@@ -290,7 +281,6 @@ def check_package() -> Iterator[Problem]:
     for path in sorted([*PACKAGE.rglob("*.py"), *LAB.rglob("*.py")]):
         source = path.read_text(encoding="utf-8")
         tree = trees[path] = ast.parse(source)
-        yield from check_patterns(path, source)
         if path not in (PLATFORM_MODULE, *LINUX_ONLY):
             yield from check_portability(path, tree)
         if path != TIME_UNITS:

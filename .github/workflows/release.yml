@@ -16,6 +16,9 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: QUORATE_BUILD=interpreted make wheel
       - name: Use every service of the wheel
         run: |
@@ -30,22 +33,21 @@ jobs:
 
   # pyproject.toml has the settings of cibuildwheel.
   compiled:
-    name: full build for Python ${{ matrix.python }} on ${{ matrix.os }}
+    name: full build on ${{ matrix.os }}
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
         os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
-        python: ["311", "312", "313", "314", "315"]
     steps:
       - uses: actions/checkout@v5
       - run: pipx run cibuildwheel==4.4.0 --output-dir dist
         env:
-          CIBW_BUILD: cp${{ matrix.python }}-*
+          CIBW_BUILD: cp315-*
       - uses: actions/upload-artifact@v5
         with:
-          name: wheel-${{ matrix.os }}-${{ matrix.python }}
+          name: wheel-${{ matrix.os }}
           path: dist/*.whl
           if-no-files-found: error
 

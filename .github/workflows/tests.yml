@@ -27,9 +27,11 @@ jobs:
       - name: Install the tools that scripts/deps/install expects
         run: |
           apt-get update
-          apt-get install --yes bzip2 ca-certificates curl default-jdk-headless gcc git make maven python3-dev \
-            python3-venv
+          apt-get install --yes bzip2 ca-certificates curl git libc6-dev make
       - uses: actions/checkout@v5
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - uses: actions/setup-go@v6
         with:
           go-version: stable
@@ -38,28 +40,27 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - name: Install Maven, and the versions of Python, GCC and Java that Debian lacks
+        run: |
+          micromamba create --yes --prefix /opt/tools --channel conda-forge python=3.15 gcc=16 openjdk=25 maven
+          echo /opt/tools/bin >>"$GITHUB_PATH"
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$PWD"
       - run: bash .ci/run ${{ github.event_name == 'schedule' && '--all' || '' }}
 
-  pythons:
-    name: Python ${{ matrix.python }} on ${{ matrix.os }}
+  systems:
+    name: On ${{ matrix.os }}
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-24.04]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
-        include:
-          - {os: ubuntu-24.04-arm, python: "3.15"}
-          - {os: macos-15, python: "3.11"}
-          - {os: macos-15, python: "3.15"}
+        os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - name: Use every service of an installed package
         run: |
           python -m venv "$RUNNER_TEMP/installed"
@@ -82,4 +83,7 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: scripts/check-wheels

@@ -55,7 +55,7 @@ def _builder(
         x509.CertificateBuilder(
             issuer, subject, key.public_key(), x509.random_serial_number(), now - _CLOCK_ERROR, now + _VALID
         )
-        # Python 3.13 and later require both identifiers.
+        # Python requires both identifiers.
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
     )

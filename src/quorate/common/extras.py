@@ -45,9 +45,8 @@ No client of a service belongs here, because pip would replace the version that 
 # google-re2 is required only where it has a wheel, because its source needs a C++ compiler, Abseil and RE2.
 _RE2: Final = (
     "google-re2>=1.1; sys_platform == 'linux' and (platform_machine == 'x86_64' or platform_machine == 'aarch64')",
-    # Later releases have no wheels for macOS 14 (Darwin 23), and earlier ones have none for Python 3.15.
-    "google-re2>=1.1,<=1.1.20251105; sys_platform == 'darwin' and python_version < '3.15'",
-    "google-re2>=1.1; sys_platform == 'darwin' and python_version >= '3.15' and 'Version 23.' not in platform_version",
+    # Darwin 23 is macOS 14.
+    "google-re2>=1.1; sys_platform == 'darwin' and 'Version 23.' not in platform_version",
 )
 
 GROUPS: Final[dict[str, tuple[str, ...]]] = {

@@ -90,8 +90,7 @@ class HttpRecorder:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         client = _Peer(h11.Connection(h11.SERVER), reader, writer)
         self._writers.add(writer)
-        # Before Python 3.12, asyncio logs a traceback for a handler that is cancelled.
-        with closing(writer), suppress(OSError, h11.ProtocolError, asyncio.CancelledError):
+        with closing(writer), suppress(OSError, h11.ProtocolError):
             while True:
                 request, body = await client.receive()
                 assert isinstance(request, h11.Request)

@@ -100,7 +100,7 @@ async def _begins_only_on_request(adapter: Adapter) -> bool:
     if any(name.startswith("asyncpg.") for name in names):
         return True
     if adapter.vendor == "sqlite":
-        # The attribute autocommit is new in Python 3.12. If it is True or False, isolation_level has no effect.
+        # If autocommit is True or False, isolation_level has no effect. aiosqlite lacks the attribute.
         autocommit = getattr(connection, "autocommit", None)
         return autocommit if isinstance(autocommit, bool) else connection.isolation_level is None
     if adapter.vendor == "mysql":

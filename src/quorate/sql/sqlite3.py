@@ -15,7 +15,6 @@ class Sqlite(CursorAdapter):
         return bool(self.connection.in_transaction)
 
     async def autocommits(self) -> bool:
-        # The attribute autocommit is new in Python 3.12.
         is_enabled = getattr(self.connection, "autocommit", None) is True or self.connection.isolation_level is None
         return is_enabled and not self.connection.in_transaction
 

@@ -299,17 +299,6 @@ class _Parser(argparse.ArgumentParser):
                 self._fail(f"invalid choice: {value!r}{suggestion}")
         super()._check_value(action, value)
 
-    def _match_arguments_partial(self, actions: Sequence[argparse.Action], arg_strings_pattern: str) -> list[int]:
-        """Let an optional positional argument follow an option, as in ``topic produce orders --key k VALUE``.
-
-        Python 3.11 and early releases of 3.12 treat the positional argument as absent as soon as they reach the option.
-        """
-        counts = super()._match_arguments_partial(actions, arg_strings_pattern)
-        if arg_strings_pattern.startswith("O", sum(counts)):
-            while counts and not counts[-1]:
-                counts.pop()
-        return counts
-
     def format_help(self) -> str:
         return super().format_help() + _section("examples", [f"quorate {example}" for example in self._examples()])
 

@@ -142,6 +142,6 @@ def _values(action: argparse.Action) -> dict[str, str]:
 
 
 def _description(action: argparse.Action) -> str:
-    """Expand a help text without argparse's formatter, which adds colours from Python 3.15 on."""
+    """Expand a help text without argparse's formatter, which adds colours."""
     values = {**vars(action), "choices": ", ".join(map(str, action.choices or ()))}
     return " ".join(((action.help or "") % values).split())

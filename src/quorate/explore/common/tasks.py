@@ -9,12 +9,6 @@ Value = TypeVar("Value")
 
 async def together(coroutines: Iterable[Coroutine[None, None, Value]]) -> list[Value]:
     """Run coroutines at once. The first error cancels the others, and is raised once they have cleaned up."""
-    # A TaskGroup that fails leaves its task marked as cancelled. Before Python 3.11.3, each later asyncio.timeout() of
-    # that task then raises CancelledError. The group therefore gets a task of its own.
-    return await asyncio.create_task(_run_group(coroutines))
-
-
-async def _run_group(coroutines: Iterable[Coroutine[None, None, Value]]) -> list[Value]:
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(coroutine) for coroutine in coroutines]

@@ -66,7 +66,7 @@ class Stream(asyncio.BaseProtocol):
         self._early = b""
         """Bytes that arrived while reading was paused, and that nothing may overtake.
 
-        uvloop ignores a pause inside ``connection_made``. Python 3.11.2 then also ignores the later ones.
+        uvloop ignores a pause inside ``connection_made``.
         """
         self._timer: asyncio.TimerHandle | None = None
         self._sending: FileSender | None = None

@@ -249,9 +249,8 @@ def client_context(authority: str = "", certificate: str = "", key: str = "", pa
     path = authority
     try:
         context = ssl.create_default_context(cafile=authority or None)
-        # Set both flags explicitly, because Python 3.13 changed their defaults. Its strict checks reject CAs that the
-        # originals and Quorate's servers accept.
-        context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+        # Python's strict checks reject CAs that the originals and Quorate's servers accept.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if certificate:
             path = certificate
             # Pass the password as a function, so that OpenSSL does not prompt on the terminal.

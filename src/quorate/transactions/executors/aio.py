@@ -97,15 +97,12 @@ async def _call_in_thread(function: Callable[[], Any], interrupt: Callable[[], N
 
 async def _wait_for_statement(awaitable: Any, until: float) -> Any:
     """Do the same as ``_wait_for``, without the cost of a task. A session's statement ends when it is cancelled."""
-    task = asyncio.current_task()
-    assert task is not None
-    cancelling, limit = task.cancelling(), asyncio.timeout_at(None if until == math.inf else until)
+    limit = asyncio.timeout_at(None if until == math.inf else until)
     try:
         async with limit:
             return await awaitable
-    except (TimeoutError, asyncio.CancelledError):
-        # Before Python 3.11.3, a timeout raises CancelledError in a task that has caught an earlier cancellation.
-        if limit.expired() and task.cancelling() <= cancelling:
+    except TimeoutError:
+        if limit.expired():
             raise StepTimeoutError("no response in time") from None
         raise
 

@@ -454,13 +454,7 @@ def test_a_transaction_that_was_not_declared_is_refused_with_or_without_an_earli
 
 @clients("sqlite-core")
 def test_a_savepoint_or_a_transaction_that_is_always_open_declares_nothing(shop: Shop) -> None:
-    class AlwaysOpen(sqlite3.Connection):
-        """Like ``autocommit=False``, which Python 3.11 lacks."""
-
-        autocommit = False
-
-    with closing(sqlite3.connect(str(shop.rival.url.database), factory=AlwaysOpen)) as manual:
-        manual.execute("begin")
+    with closing(sqlite3.connect(str(shop.rival.url.database), autocommit=False)) as manual:
         with shop.connection.begin_nested():
             for connection in manual, shop.connection:
                 with pytest.raises(UsageError, match="not in a declared transaction"):

@@ -34,7 +34,7 @@ def test_nothing_overtakes_the_bytes_that_arrived_during_a_pause() -> None:
     async def relayed() -> bytes:
         relay, (ours, theirs) = Relay(), socket.socketpair()
         _, stream = await asyncio.get_running_loop().create_connection(lambda: Stream(lambda: relay), sock=ours)
-        # Python 3.11.2 ignores a pause inside connection_made, and every later one, so it makes these calls.
+        # uvloop ignores a pause inside connection_made, so data may arrive during it.
         stream.data_received(b"first ")
         stream.resume_reading()
         stream.data_received(b"second")

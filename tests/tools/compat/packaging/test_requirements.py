@@ -20,20 +20,19 @@ def requirements(monkeypatch: pytest.MonkeyPatch, libc: str = "glibc") -> list[R
 
 
 @pytest.mark.parametrize(
-    ("system", "machine", "kernel", "python", "expected"),
+    ("system", "machine", "kernel", "expected"),
     [
-        ("linux", "x86_64", "#1 SMP", "3.11", [">=1.1"]),
-        ("linux", "aarch64", "#1 SMP", "3.15", [">=1.1"]),
-        ("linux", "riscv64", "#1 SMP", "3.13", []),
-        ("darwin", "arm64", "Darwin Kernel Version 23.6.0", "3.14", ["<=1.1.20251105,>=1.1"]),
-        ("darwin", "arm64", "Darwin Kernel Version 23.6.0", "3.15", []),
-        ("darwin", "arm64", "Darwin Kernel Version 24.1.0", "3.15", [">=1.1"]),
+        ("linux", "x86_64", "#1 SMP", [">=1.1"]),
+        ("linux", "aarch64", "#1 SMP", [">=1.1"]),
+        ("linux", "riscv64", "#1 SMP", []),
+        ("darwin", "arm64", "Darwin Kernel Version 23.6.0", []),
+        ("darwin", "arm64", "Darwin Kernel Version 24.1.0", [">=1.1"]),
     ],
 )
 def test_re2_is_required_where_it_has_wheels(
-    system: str, machine: str, kernel: str, python: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
+    system: str, machine: str, kernel: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    target = {"sys_platform": system, "platform_machine": machine, "platform_version": kernel, "python_version": python}
+    target = {"sys_platform": system, "platform_machine": machine, "platform_version": kernel}
     selected = [one for one in requirements(monkeypatch) if one.marker and one.marker.evaluate(target)]
     assert [str(one.specifier) for one in selected if one.name == "google-re2"] == expected
 

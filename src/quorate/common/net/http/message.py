@@ -10,8 +10,7 @@ from datetime import date
 from http import HTTPStatus
 from typing import Any
 
-# The phrase for 413 is that of RFC 9110. Python before 3.13 has the older one.
-_REASONS = {status.value: status.phrase for status in HTTPStatus} | {413: "Content Too Large"}
+_REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 _EPOCH_DAY = date(1970, 1, 1).toordinal()
 _DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
