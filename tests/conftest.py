@@ -35,7 +35,7 @@ if BUDGET is None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> "Iterator[None]":
+def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     outcome = yield
     report: pytest.TestReport = outcome.get_result()  # type: ignore[attr-defined]  # pluggy sends its result
     if report.skipped and os.environ.get("CI") and not hasattr(report, "wasxfail"):

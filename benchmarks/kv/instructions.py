@@ -103,7 +103,7 @@ class Connection:
 
     peer = local = ("127.0.0.1", 1)
     certificate = b""
-    other: "Connection"
+    other: Connection
 
     def __init__(self, loop: EventLoop, handler: Handler) -> None:
         self.handler = handler

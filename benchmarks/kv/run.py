@@ -71,7 +71,7 @@ class Etcd:
         try:
             with urllib.request.urlopen(f"http://{self.addresses[0]}/health", timeout=2) as response:
                 return bool(json.load(response)["health"] == "true")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     @property

@@ -83,7 +83,7 @@ class Servers:
             return relays.relay(self.postgres.url, self.kafka.bootstrap, self._folder)
         return relays.debezium(self.connect, self.postgres, tuning if mode == "tuned" else {})
 
-    def _application(self, mode: str) -> "subprocess.Popen[str]":
+    def _application(self, mode: str) -> subprocess.Popen[str]:
         if mode not in self._applications:
             settings = Settings(
                 self.postgres.conninfo,

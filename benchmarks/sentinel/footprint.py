@@ -49,7 +49,7 @@ class Masters:
                 for host in self.hosts
             ]
 
-    def __enter__(self) -> "Masters":
+    def __enter__(self) -> Masters:
         for host in self.hosts:
             with client(host, self.port) as one:
                 wait_until(lambda server=one: _responds(server), TIMEOUT_S, f"{host} responds")  # type: ignore[misc]

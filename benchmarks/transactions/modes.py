@@ -59,7 +59,7 @@ class Mode:
         for connection in self._opened:
             connection.close()
 
-    def pg(self) -> "psycopg.Connection[tuple[Any, ...]]":
+    def pg(self) -> psycopg.Connection[tuple[Any, ...]]:
         connection = psycopg.connect(self.endpoints.conninfo, autocommit=True)
         self._opened.append(connection)
         return connection

@@ -74,7 +74,7 @@ class Servers:
             self.close()
             raise
 
-    def __enter__(self) -> "Servers":
+    def __enter__(self) -> Servers:
         return self
 
     def __exit__(
@@ -107,7 +107,7 @@ class Servers:
         finally:
             connection.close()
 
-    def clients(self, count: int) -> "Sequence[Client]":
+    def clients(self, count: int) -> Sequence[Client]:
         """Return ``count`` worker processes, reusing those already started."""
         while len(self._clients) < count:
             with self._preloaded("log"):

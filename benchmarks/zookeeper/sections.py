@@ -96,7 +96,7 @@ def wait_first_response(member: Member) -> None:
         try:
             with RawClient(member.host, member.client_port, timeout=2.0) as client:
                 return client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
-        except (OSError, ServerClosedError):
+        except OSError, ServerClosedError:
             return False
 
     wait_until(responds, 600, f"the first response of member {member.sid} ({member.kind})")
@@ -232,6 +232,6 @@ def _try_write(members: list[Member]) -> bool:
             with RawClient(member.host, member.client_port, timeout=5.0) as client:
                 if client.call(Op.SET_DATA, set_body("/recovery", b"x"))[-1].err == 0:
                     return True
-        except (OSError, ServerClosedError):
+        except OSError, ServerClosedError:
             continue
     return False

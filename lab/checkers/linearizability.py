@@ -163,7 +163,7 @@ def check(
 
 
 def _turn(
-    search: "Search", budget: int, deadline: float | None, clock: Callable[[], float], configurations: int
+    search: Search, budget: int, deadline: float | None, clock: Callable[[], float], configurations: int
 ) -> tuple[Conclusion, str]:
     """Run ``search`` for up to ``budget`` steps. Return its result, and the reason to stop all searches or ""."""
     while budget > 0:

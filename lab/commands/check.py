@@ -86,5 +86,5 @@ def _initial(text: str | None) -> Any:
         return ANY
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise UsageError(f'the initial state {text!r} is not JSON, expected a value such as 0 or "a", or any') from None

@@ -164,6 +164,6 @@ def _step(path: Path, number: int, line: str, voters: int) -> Step:
 def _json(line: str) -> object:
     try:
         value: object = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value

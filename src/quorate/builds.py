@@ -52,7 +52,7 @@ def read_manifest(folder: str, build: str) -> Manifest | None:
     try:
         with open(os.path.join(folder, f"{build}.manifest"), "rb") as file:
             manifest: Manifest = marshal.loads(file.read())
-    except (OSError, EOFError, ValueError):
+    except OSError, EOFError, ValueError:
         return None
     return manifest
 

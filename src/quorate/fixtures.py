@@ -49,7 +49,7 @@ class _Mark(NamedTuple):
     log_sizes: dict[str, tuple[Path, int]]
 
 
-_CLUSTERS: Final["pytest.StashKey[FixtureClusters]"] = pytest.StashKey()
+_CLUSTERS: Final[pytest.StashKey[FixtureClusters]] = pytest.StashKey()
 _MARKS: Final = pytest.StashKey[dict["Cluster", _Mark]]()
 _FAILED: Final = pytest.StashKey[bool]()
 _TAKEN: Final[set[str]] = set()
@@ -99,7 +99,7 @@ def pytest_unconfigure(config: pytest.Config) -> None:
         config.stash[_CLUSTERS].close()
 
 
-def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
+def _spec(node: pytest.Item | pytest.Collector, service: str) -> Spec:
     """Return the service's specification from the closest marker that has one, or else from ``quorate_nodes``."""
     from quorate.errors import UsageError
     from quorate.testing.specs import spec_of
@@ -118,7 +118,7 @@ def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
     return spec_of(service, int(nodes))
 
 
-def _with_schema(config: pytest.Config, spec: "Spec") -> "Spec":
+def _with_schema(config: pytest.Config, spec: Spec) -> Spec:
     """Give a database the schema from pytest's configuration, unless it has its own."""
     from dataclasses import replace
 
@@ -140,7 +140,7 @@ def _require_servers(request: pytest.FixtureRequest) -> None:
         raise pytest.fail.Exception(str(error), pytrace=False) from None
 
 
-def _clusters(request: pytest.FixtureRequest) -> "FixtureClusters":
+def _clusters(request: pytest.FixtureRequest) -> FixtureClusters:
     _require_servers(request)
     from quorate.testing.fixture_clusters import FixtureClusters
 
@@ -148,7 +148,7 @@ def _clusters(request: pytest.FixtureRequest) -> "FixtureClusters":
 
 
 @contextmanager
-def _cluster(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"]:
+def _cluster(request: pytest.FixtureRequest, service: str) -> Iterator[Cluster]:
     clusters = _clusters(request)
     lease = clusters.acquire(_spec(request.node, service))
     try:
@@ -159,14 +159,14 @@ def _cluster(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"
         clusters.release(lease, failed=request.node.stash.get(_FAILED, False))
 
 
-def _mark(item: pytest.Item, cluster: "Cluster") -> None:
+def _mark(item: pytest.Item, cluster: Cluster) -> None:
     from quorate.runtime import real_clock
 
     sizes = {name: (path, path.stat().st_size) for name, path in cluster.logs().items()}
     item.stash.setdefault(_MARKS, {}).setdefault(cluster, _Mark(real_clock.wall(), sizes))
 
 
-def _end_rules(cluster: "Cluster") -> str | None:
+def _end_rules(cluster: Cluster) -> str | None:
     from quorate.testing import ClusterError
 
     try:
@@ -185,7 +185,7 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any]:
     """Add the injected faults and the members' logs to the report of a failed test (pytest hook).
 
     Fault times are in seconds since the test first used a cluster. The report shows only the last lines that each
@@ -224,7 +224,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
 
 
 @pytest.fixture
-def kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
+def kafka(request: pytest.FixtureRequest) -> Iterator[KafkaService]:
     """Return Kafka brokers. ``kafka.hosts`` is the value for ``bootstrap.servers``.
 
     Examples:
@@ -238,7 +238,7 @@ def kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
 
 
 @pytest.fixture
-def zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperService"]:
+def zookeeper(request: pytest.FixtureRequest) -> Iterator[ZooKeeperService]:
     """Return a ZooKeeper ensemble. Clients connect to ``zookeeper.hosts``.
 
     Examples:
@@ -255,7 +255,7 @@ def zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperService"]:
 
 
 @pytest.fixture
-def redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"]:
+def redis_sentinel(request: pytest.FixtureRequest) -> Iterator[SentinelService]:
     """Return sentinels that monitor a real Redis or Valkey master and its replicas.
 
     Examples:
@@ -269,7 +269,7 @@ def redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"
 
 
 @pytest.fixture
-def kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
+def kv(request: pytest.FixtureRequest) -> Iterator[KvService]:
     """Return the key-value store. ``kv.hosts`` are the addresses for ``quorate.clients.kv``.
 
     Examples:
@@ -283,7 +283,7 @@ def kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
 
 
 @pytest.fixture
-def registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
+def registry(request: pytest.FixtureRequest) -> Iterator[RegistryService]:
     """Return Consul's server agents. Clients connect to ``registry.consul`` or ``registry.eureka``.
 
     Examples:
@@ -296,7 +296,7 @@ def registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
 
 
 @pytest.fixture
-def redis(request: pytest.FixtureRequest) -> Iterator["RedisService"]:
+def redis(request: pytest.FixtureRequest) -> Iterator[RedisService]:
     """Return one real Redis or Valkey server. ``redis.hosts[0]`` is its host and port.
 
     Examples:
@@ -309,7 +309,7 @@ def redis(request: pytest.FixtureRequest) -> Iterator["RedisService"]:
 
 
 @pytest.fixture
-def postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
+def postgres(request: pytest.FixtureRequest) -> Iterator[PostgresService]:
     """Return one real PostgreSQL server. ``postgres.url`` is the URL of an empty database.
 
     Examples:
@@ -323,7 +323,7 @@ def postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
 
 
 @pytest.fixture
-def mysql(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
+def mysql(request: pytest.FixtureRequest) -> Iterator[MySqlService]:
     """Return one real MySQL server. ``mysql.url`` is the URL of an empty database.
 
     Examples:
@@ -338,7 +338,7 @@ def mysql(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
 
 
 @pytest.fixture
-def mariadb(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
+def mariadb(request: pytest.FixtureRequest) -> Iterator[MySqlService]:
     """Return one real MariaDB server. ``mariadb.url`` is the URL of an empty database.
 
     Examples:
@@ -353,7 +353,7 @@ def mariadb(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
 
 
 @pytest.fixture
-def http_service(request: pytest.FixtureRequest) -> Iterator["RecordedHttpService"]:
+def http_service(request: pytest.FixtureRequest) -> Iterator[RecordedHttpService]:
     """Return an HTTP service at ``http_service.url``, which records its calls and has fault rules."""
     _require_servers(request)
     from quorate.cluster.uniform.producer import UniformCluster
@@ -367,7 +367,7 @@ def http_service(request: pytest.FixtureRequest) -> Iterator["RecordedHttpServic
 
 
 @pytest.fixture(scope="session")
-def session_kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
+def session_kafka(request: pytest.FixtureRequest) -> Iterator[KafkaService]:
     """Return a separate cluster like ``kafka`` that keeps its addresses and data for the whole session.
 
     Examples:
@@ -380,7 +380,7 @@ def session_kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
 
 
 @pytest.fixture(scope="session")
-def session_zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperService"]:
+def session_zookeeper(request: pytest.FixtureRequest) -> Iterator[ZooKeeperService]:
     """Return a separate cluster like ``zookeeper`` that keeps its addresses and data for the whole session.
 
     Examples:
@@ -397,7 +397,7 @@ def session_zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperServ
 
 
 @pytest.fixture(scope="session")
-def session_redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"]:
+def session_redis_sentinel(request: pytest.FixtureRequest) -> Iterator[SentinelService]:
     """Return a separate cluster like ``redis_sentinel`` that keeps its addresses and data for the whole session.
 
     Examples:
@@ -411,7 +411,7 @@ def session_redis_sentinel(request: pytest.FixtureRequest) -> Iterator["Sentinel
 
 
 @pytest.fixture(scope="session")
-def session_kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
+def session_kv(request: pytest.FixtureRequest) -> Iterator[KvService]:
     """Return a separate cluster like ``kv`` that keeps its addresses and data for the whole session.
 
     Examples:
@@ -426,7 +426,7 @@ def session_kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
 
 
 @pytest.fixture(scope="session")
-def session_registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
+def session_registry(request: pytest.FixtureRequest) -> Iterator[RegistryService]:
     """Return a separate cluster like ``registry`` that keeps its addresses and data for the whole session.
 
     Examples:
@@ -439,7 +439,7 @@ def session_registry(request: pytest.FixtureRequest) -> Iterator["RegistryServic
 
 
 @pytest.fixture(scope="session")
-def session_redis(request: pytest.FixtureRequest) -> Iterator["RedisService"]:
+def session_redis(request: pytest.FixtureRequest) -> Iterator[RedisService]:
     """Return a separate server like ``redis`` that keeps its address and data for the whole session.
 
     Examples:
@@ -452,7 +452,7 @@ def session_redis(request: pytest.FixtureRequest) -> Iterator["RedisService"]:
 
 
 @pytest.fixture(scope="session")
-def session_postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
+def session_postgres(request: pytest.FixtureRequest) -> Iterator[PostgresService]:
     """Return a separate server like ``postgres`` that keeps its address and data for the whole session.
 
     Examples:
@@ -466,7 +466,7 @@ def session_postgres(request: pytest.FixtureRequest) -> Iterator["PostgresServic
 
 
 @pytest.fixture(scope="session")
-def session_mysql(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
+def session_mysql(request: pytest.FixtureRequest) -> Iterator[MySqlService]:
     """Return a separate server like ``mysql`` that keeps its address and data for the whole session.
 
     Examples:
@@ -478,7 +478,7 @@ def session_mysql(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
 
 
 @pytest.fixture(scope="session")
-def session_mariadb(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
+def session_mariadb(request: pytest.FixtureRequest) -> Iterator[MySqlService]:
     """Return a separate server like ``mariadb`` that keeps its address and data for the whole session.
 
     Examples:

@@ -159,7 +159,7 @@ class Page:
         for kind in ("keyDown", "keyUp"):
             self._request("Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode=code)
 
-    def __enter__(self) -> "Page":
+    def __enter__(self) -> Page:
         return self
 
     def __exit__(

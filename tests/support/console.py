@@ -178,7 +178,7 @@ class Ui:
         _, self.printed = self._process.stdout.readline().split()
         self.url = self.printed.rpartition("/")[0]
 
-    def __enter__(self) -> "Ui":
+    def __enter__(self) -> Ui:
         return self
 
     def __exit__(self, *_: object) -> None:

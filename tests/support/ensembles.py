@@ -41,7 +41,7 @@ SETTINGS = {"tickTime": "2000", "initLimit": "10", "syncLimit": "5", "4lw.comman
 class Member:
     """One member of an ensemble, with its process, data directory and ports."""
 
-    def __init__(self, ensemble: "Ensemble", sid: int, kind: str, host: str, prefix: list[str] | None) -> None:
+    def __init__(self, ensemble: Ensemble, sid: int, kind: str, host: str, prefix: list[str] | None) -> None:
         self.sid = sid
         self.kind = kind
         self.host = host
@@ -173,7 +173,7 @@ class Ensemble:
         member.kind = kind
         member.process = ServerProcess(self.command(kind, member.config), member.process.log)
 
-    def __enter__(self) -> "Ensemble":
+    def __enter__(self) -> Ensemble:
         self.start()
         return self
 

@@ -70,13 +70,13 @@ class Eureka:
     def pid(self) -> int:
         return self._process.pid
 
-    def __enter__(self) -> "Eureka":
+    def __enter__(self) -> Eureka:
         deadline = time.monotonic() + TIMEOUT_S
         while self._process.poll() is None and time.monotonic() < deadline:
             try:
                 with urllib.request.urlopen(f"http://{self.address}/eureka/apps", timeout=5):
                     return self
-            except (OSError, urllib.error.HTTPError):
+            except OSError, urllib.error.HTTPError:
                 time.sleep(0.1)
         self.close()
         raise AssertionError(f"Eureka did not become ready: {self._log.read_text()[-2000:]}")

@@ -46,7 +46,7 @@ class FlakyProxy:
     def address(self) -> str:
         return f"127.0.0.1:{self._port}"
 
-    def __enter__(self) -> "FlakyProxy":
+    def __enter__(self) -> FlakyProxy:
         return self
 
     def __exit__(
@@ -71,7 +71,7 @@ class FlakyProxy:
             try:
                 server = socket.create_connection((host, int(port)), timeout=1.0)
                 server.settimeout(None)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 client.close()
                 continue
             with self._lock:

@@ -247,7 +247,7 @@ class Cluster:
 
         wait_until(agreed, TIMEOUT_S, f"every broker knows {name}")
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         try:
             self.start()
             self.serving()
@@ -278,7 +278,7 @@ class Tools:
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, encoding="utf-8"
         )
 
-    def __enter__(self) -> "Tools":
+    def __enter__(self) -> Tools:
         return self
 
     def __exit__(

@@ -31,7 +31,7 @@ CLUSTER_ID = "q1Z3aUprQ2mPq5ZJ3wYt7A"
 class Client:
     """A client connection to one node. It implements ``common.environment.Handler``."""
 
-    def __init__(self, nodes: "Nodes", node: int, port: int = PORT) -> None:
+    def __init__(self, nodes: Nodes, node: int, port: int = PORT) -> None:
         self.nodes = nodes
         self._frames = FrameReader(1 << 30)
         self._connection: Connection | None = None

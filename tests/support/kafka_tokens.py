@@ -108,7 +108,7 @@ class TokenNode:
             command = java("Broker", str(file), CLUSTER_ID, options=(*SMALL_JAVA, allowed))
         self._process = ServerProcess(command, folder / "log")
 
-    def __enter__(self) -> "TokenNode":
+    def __enter__(self) -> TokenNode:
         try:
             self._process.start()
             wait_until(self._serves, TIMEOUT_S, "the node serves")

@@ -54,7 +54,7 @@ class Wire:
         self._correlation = 0
         self._stream = self._socket.makefile("rb")
 
-    def __enter__(self) -> "Wire":
+    def __enter__(self) -> Wire:
         return self
 
     def __exit__(

@@ -92,7 +92,7 @@ class KvCluster:
                 self.start(sid)
             self.wait()
 
-    def __enter__(self) -> "KvCluster":
+    def __enter__(self) -> KvCluster:
         return self
 
     def __exit__(

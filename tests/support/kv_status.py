@@ -16,7 +16,7 @@ def group_status(address: str) -> dict[str, Any] | None:
         with closing(http.client.HTTPConnection(address, timeout=2.0)) as connection:
             connection.request("GET", "/quorate/v1/status")
             found: dict[str, Any] = json.loads(connection.getresponse().read())
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
     return found
 

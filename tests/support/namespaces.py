@@ -64,7 +64,7 @@ class Network:
     def prefix(self, index: int) -> list[str]:
         return ["ip", "netns", "exec", self._name(index)]
 
-    def __enter__(self) -> "Network":
+    def __enter__(self) -> Network:
         self.open()
         return self
 

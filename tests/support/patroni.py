@@ -150,7 +150,7 @@ class PatroniCluster:
             self.close()
             raise
 
-    def __enter__(self) -> "PatroniCluster":
+    def __enter__(self) -> PatroniCluster:
         return self
 
     def __exit__(
@@ -207,7 +207,7 @@ class Writers:
         with cluster.primary().connect() as connection:
             connection.execute("create table if not exists written (at timestamptz)")
 
-    def __enter__(self) -> "Writers":
+    def __enter__(self) -> Writers:
         for thread in self._threads:
             thread.start()
         return self

@@ -14,12 +14,11 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, ExitStack
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import pytest
 from tests.support import soaking
 
-Server = TypeVar("Server")
 Responses = TypeVar("Responses")
 
 HEADER = "The responses of the pinned original, as Python literals. Do not edit: `make record` writes this file.\n"
@@ -121,7 +120,7 @@ class Recording:
         self._path.write_text("\n".join([HEADER, *(f"### {name}\n{text}\n" for name, text in entries.items())]))
 
 
-class Original(ExitStack, Generic[Server]):
+class Original[Server](ExitStack):
     """An original server that starts when a test first needs live responses, and stops at the end of ``with``."""
 
     def __init__(self, recording: Recording, start: Callable[[], AbstractContextManager[Server]]) -> None:

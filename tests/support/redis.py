@@ -80,7 +80,7 @@ def sentinel_command(kind: str, config: Path) -> list[str]:
     return [*server_command(kind, config), "--sentinel"]
 
 
-def client(host: str, port: int, **options: Any) -> "redis.Redis":
+def client(host: str, port: int, **options: Any) -> redis.Redis:
     """Return a plain client that does not retry."""
     settings: dict[str, Any] = {
         "socket_timeout": 5.0,
@@ -115,7 +115,7 @@ class Node:
     def command(self) -> list[str]:
         raise NotImplementedError
 
-    def client(self, **options: Any) -> "redis.Redis":
+    def client(self, **options: Any) -> redis.Redis:
         return client(self.host, self.port, **options)
 
     def execute(self, *command: str | int) -> Any:
@@ -216,7 +216,7 @@ class Event(NamedTuple):
 class Events:
     """A context manager that records every event that one sentinel publishes."""
 
-    def __init__(self, sentinel: "SentinelNode") -> None:
+    def __init__(self, sentinel: SentinelNode) -> None:
         self._connection = sentinel.client(socket_timeout=None)
         self._subscription = self._connection.pubsub()
         self._subscription.psubscribe("*")

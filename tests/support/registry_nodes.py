@@ -88,7 +88,7 @@ class RegistryNodes:
             node.process.configure("join", {"retry_join": others})
         self.http = [node.address for node in self.nodes]
 
-    def __enter__(self) -> "RegistryNodes":
+    def __enter__(self) -> RegistryNodes:
         self.start()
         return self
 

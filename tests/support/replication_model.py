@@ -206,7 +206,7 @@ class Controller:
 
 
 class Broker:
-    def __init__(self, cluster: "Cluster", id: int) -> None:
+    def __init__(self, cluster: Cluster, id: int) -> None:
         self.cluster, self.id = cluster, id
         self.log = Log()
         self.epoch = 1

@@ -59,5 +59,5 @@ def negotiated(port: int, context: ssl.SSLContext) -> tuple[str, str] | None:
             with context.wrap_socket(plain) as secure:
                 suite, _, _ = secure.cipher() or ("", "", 0)
                 return secure.version() or "", suite
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return None

@@ -91,7 +91,7 @@ class VirtualWorld:
         self.world.scheduler.after(int(seconds * SECOND), awake.append, True)
         self.until(lambda: awake, seconds + 1)
 
-    def partition(self, one: "Host", *others: "Host") -> None:
+    def partition(self, one: Host, *others: Host) -> None:
         """Block all traffic between ``one`` and the others, until ``network.heal``."""
         for other in others:
             self.network.block(one.machine, other.machine)
@@ -131,7 +131,7 @@ class Host:
     def hang(self, seconds: float) -> None:
         self.machine.pause(int((self.world.now + seconds) * SECOND))
 
-    def send(self, method: str, target: str, body: object = None, token: str = "") -> "Call":
+    def send(self, method: str, target: str, body: object = None, token: str = "") -> Call:
         """Start a request to this host's HTTP API."""
         path, _, query = target.partition("?")
         data = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
@@ -187,7 +187,7 @@ class Ensemble(Host):
 class Server(Host):
     """A member of the store and the registry, with an agent port. ``requests`` lists what has reached its API."""
 
-    def __init__(self, cluster: "Cluster", sid: int) -> None:
+    def __init__(self, cluster: Cluster, sid: int) -> None:
         super().__init__(cluster.world, f"s{cluster.number}{sid}", f"10.{cluster.number}.0.{sid}")
         self.cluster, self.sid = cluster, sid
         self.requests: list[Request] = []
@@ -307,7 +307,8 @@ class Cluster:
         address = f"10.{self.number}.1.{self._agents}"
         defaults = {"retry_join": ((self.servers[0].address, PORT),), "encrypt": self.key}
         config = AgentConfig(name, str(uuid5(NAMESPACE_DNS, address)), advertise_addr=address)
-        agent = Agent(self.world, config._replace(**defaults | settings))
+        settings = defaults | settings
+        agent = Agent(self.world, config._replace(**settings))
         agent.start()
         if joins:
             self.world.until(lambda: agent.link.pool.healthy)

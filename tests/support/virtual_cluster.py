@@ -70,7 +70,7 @@ class _Process(DelegatingEnvironment):
 class Server:
     """One server on a machine that can crash and lose its disk. ``component`` is None while it is down."""
 
-    def __init__(self, cluster: "VirtualCluster", number: int, flags: Sequence[str]) -> None:
+    def __init__(self, cluster: VirtualCluster, number: int, flags: Sequence[str]) -> None:
         self.name = f"s{number}"
         self.component: ServerComponent | None = None
         self.may_exit = False
@@ -141,7 +141,7 @@ class Server:
         self.crash()
         self.folders.clear()
 
-    def write_peers(self, servers: Sequence["Server"]) -> None:
+    def write_peers(self, servers: Sequence[Server]) -> None:
         """Write ``raft/peers.json``."""
         peers = [{"id": one.name, "address": f"{one.machine.address}:8300", "non_voter": False} for one in servers]
         files = self.folders.setdefault(f"{_DATA_DIR}/raft", VirtualFiles(self._stream))

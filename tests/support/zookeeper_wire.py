@@ -86,7 +86,7 @@ class RawClient:
         self.read_only = bool(reader.remaining()) and reader.boolean()
         """Whether the server said that it is in read-only mode."""
 
-    def __enter__(self) -> "RawClient":
+    def __enter__(self) -> RawClient:
         return self
 
     def __exit__(self, *_: object) -> None:

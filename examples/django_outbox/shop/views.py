@@ -20,7 +20,7 @@ def put_order(request, order_id):
     """Store an order. The client chooses the id, so it can safely repeat the request after any error."""
     try:
         form = OrderForm({**json.loads(request.body)})
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return JsonResponse({"detail": "expected a JSON object"}, status=400)
     if not form.is_valid():
         return JsonResponse({"detail": form.errors}, status=422)

@@ -70,7 +70,7 @@ class Check:
 
     # ---- For the rules
 
-    def participant(self, name: str = NAME) -> "ParticipantProbe":
+    def participant(self, name: str = NAME) -> ParticipantProbe:
         return ParticipantProbe(self, self.do("participant", name))
 
     def branch(self, name: str = NAME, space: str = SPACE, timeout: float = TIMEOUT / SECOND) -> Branch:

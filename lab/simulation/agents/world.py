@@ -32,10 +32,10 @@ _KEEPALIVE: Final = 90 * SECOND
 class Process(servers.MemberProcess):
     """One process of an agent. Only a server has ``host``, ``registry`` and ``api``."""
 
-    world: "World"
+    world: World
     agent: LocalAgent
 
-    def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
+    def __init__(self, world: World, sid: int, env: SimulatedEnvironment) -> None:
         super().__init__(world, sid, env)
         self.is_server = sid in world.servers
         self.started_at = world.scheduler.now

@@ -54,7 +54,7 @@ def main() -> int:
                 gc.collect()
 
 
-def _read_commands(source: BinaryIO, commands: "SimpleQueue[Any]") -> None:
+def _read_commands(source: BinaryIO, commands: SimpleQueue[Any]) -> None:
     for line in source:
         commands.put(json.loads(line))
     os._exit(0)

@@ -7,7 +7,7 @@ checked. ``nemesis`` has the faults that apply to every cluster.
 import logging
 from collections.abc import Sequence
 from random import Random
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from lab.checkers.log_agreement import LogInvariantError
 from lab.simulation.engine import trace as kinds
@@ -33,11 +33,9 @@ class Incarnation(Protocol):
 
 _CHECKER_ERRORS = InvariantError | LogInvariantError
 """The errors that a checker raises from inside the production code."""
-AnyIncarnation = TypeVar("AnyIncarnation", bound=Incarnation)
-AnyDisks = TypeVar("AnyDisks", bound=Volumes)
 
 
-class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
+class Cluster[AnyIncarnation: Incarnation, AnyDisks: Volumes](World):
     """The base class of worlds with several members. It implements ``machine.MachineObserver``.
 
     Every cluster has the options ``delay``, ``split``, ``batching``, ``drift_ppm``, ``disk_latency`` and ``duration``,

@@ -25,27 +25,27 @@ class ProcessKilledError(BaseException):
 class MachineObserver(Protocol):
     """The callbacks by which machines report to their world."""
 
-    def crashed(self, machine: "Machine") -> None:
+    def crashed(self, machine: Machine) -> None:
         """Called when the process died during an event. The observer must clean up the machine."""
 
-    def failed(self, machine: "Machine", error: Exception) -> None:
+    def failed(self, machine: Machine, error: Exception) -> None:
         """Called when the process raised an unhandled exception, which is a bug."""
 
-    def stepped(self, machine: "Machine") -> None:
+    def stepped(self, machine: Machine) -> None:
         """Called after the process has handled an event."""
 
 
 class MachineNetwork(Protocol):
     """The part of ``network.Network`` that a machine uses."""
 
-    def attach(self, machine: "Machine") -> None: ...
+    def attach(self, machine: Machine) -> None: ...
 
-    def ended(self, machine: "Machine", powered: bool) -> None: ...
+    def ended(self, machine: Machine, powered: bool) -> None: ...
 
-    def listen(self, environment: "SimulatedEnvironment", port: int, accept: Callable[[], Handler]) -> Listener: ...
+    def listen(self, environment: SimulatedEnvironment, port: int, accept: Callable[[], Handler]) -> Listener: ...
 
     def connect(
-        self, environment: "SimulatedEnvironment", host: str, port: int, handler: Handler, timeout: int
+        self, environment: SimulatedEnvironment, host: str, port: int, handler: Handler, timeout: int
     ) -> None: ...
 
 
@@ -92,7 +92,7 @@ class Machine:
     def alive(self) -> bool:
         return self.environment is not None
 
-    def start(self, random: Random) -> "SimulatedEnvironment":
+    def start(self, random: Random) -> SimulatedEnvironment:
         """Return the environment of a new process. The caller starts the process itself with :meth:`enter`."""
         assert self.environment is None, f"{self.name} is already running"
         self.powered = True
@@ -136,7 +136,7 @@ class Machine:
 
     # ---- events
 
-    def enter(self, environment: "SimulatedEnvironment", call: Call, *args: object) -> None:
+    def enter(self, environment: SimulatedEnvironment, call: Call, *args: object) -> None:
         """Deliver an event to the process, now or when its pause ends. Drop it if the process is dead."""
         if not environment.alive:
             return
@@ -183,7 +183,7 @@ class Machine:
             self._ready_due = True
             self.scheduler.after(MICROSECOND, self._run_ready)
 
-    def enter_first(self, environment: "SimulatedEnvironment", call: Call, *args: object) -> None:
+    def enter_first(self, environment: SimulatedEnvironment, call: Call, *args: object) -> None:
         """Like ``enter``, but ahead of the events that wait for the end of a pause.
 
         An event loop that wakes up may poll its connections before it runs its timers.
@@ -209,7 +209,7 @@ class Machine:
 
 
 class _Timer:
-    def __init__(self, environment: "SimulatedEnvironment", when: int, callback: Callable[[], None]) -> None:
+    def __init__(self, environment: SimulatedEnvironment, when: int, callback: Callable[[], None]) -> None:
         self._environment = environment
         self._callback: Callable[[], None] | None = callback
         self.when = when

@@ -78,7 +78,7 @@ class Network:
 
     # ---- calls from processes
 
-    def listen(self, environment: SimulatedEnvironment, port: int, accept: Callable[[], Handler]) -> "_Listener":
+    def listen(self, environment: SimulatedEnvironment, port: int, accept: Callable[[], Handler]) -> _Listener:
         host = environment.machine.address
         if not 0 <= port <= 65535:
             raise UsageError(f"cannot listen on {host}:{port}: a port is a number from 0 to 65535")
@@ -133,7 +133,7 @@ class Network:
             if end.machine is target and end.other.machine is source and end.held:
                 self.scheduler.after(self.delay(), end.release_held)
 
-    def reset(self, end: "ConnectionEnd") -> None:
+    def reset(self, end: ConnectionEnd) -> None:
         """Reset a connection. Data in flight may be cut at any byte."""
         end.sever("connection reset by peer")
         end.other.sever("connection reset by peer")
@@ -148,7 +148,7 @@ class Network:
             if powered:
                 end.other.sever("closed by the peer", whole=self._stream.chance(0.5))
 
-    def pair(self, attempt: "_Attempt", listener: "_Listener") -> "tuple[ConnectionEnd, ConnectionEnd]":
+    def pair(self, attempt: _Attempt, listener: _Listener) -> tuple[ConnectionEnd, ConnectionEnd]:
         self._ports += 1
         here = (attempt.environment.machine.address, self._ports)
         there = (listener.environment.machine.address, listener.port)
@@ -162,7 +162,7 @@ class Network:
         self.ends += (client, server)
         return client, server
 
-    def forget(self, end: "ConnectionEnd") -> None:
+    def forget(self, end: ConnectionEnd) -> None:
         if end.finished and end.other.finished:
             self.ends = [other for other in self.ends if other is not end and other is not end.other]
 
@@ -236,7 +236,7 @@ _FIN = b"fin"
 class ConnectionEnd:
     """One end of a connection. It implements ``common.environment.Connection`` for its process."""
 
-    other: "ConnectionEnd"
+    other: ConnectionEnd
 
     def __init__(
         self,

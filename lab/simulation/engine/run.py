@@ -3,15 +3,13 @@
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from lab.simulation.engine.result import Result
 from lab.simulation.engine.world import World
 
-AnyWorld = TypeVar("AnyWorld", bound=World)
 
-
-class Run(Generic[AnyWorld]):
+class Run[AnyWorld: World]:
     """One run of a world. A subclass implements its phases in ``execute``."""
 
     logged: Callable[[logging.LogRecord], None] | None = None

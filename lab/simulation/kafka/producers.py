@@ -55,7 +55,7 @@ class _Batch:
 class _PartitionQueue:
     """The batches of one producer for one partition."""
 
-    def __init__(self, producer: "Producer", partition: int) -> None:
+    def __init__(self, producer: Producer, partition: int) -> None:
         self.partition = partition
         self.batches: deque[_Batch] = deque()
         self._producer = producer

@@ -63,7 +63,7 @@ _DISKS: Final = 6
 class NodeVolumes(Volumes):
     """One volume for each directory that a node opens."""
 
-    def __init__(self, world: "World", sid: int, machine: Machine) -> None:
+    def __init__(self, world: World, sid: int, machine: Machine) -> None:
         folders = (LOGS, METADATA, f"{METADATA}/{FOLDER}", f"{METADATA}/{kraft_import.FOLDER}")
         files = {folder: VirtualFiles(RandomStream(world.seed, f"{folder} {sid}"), folder) for folder in folders}
         self._by_folder = {
@@ -107,7 +107,7 @@ class NodeVolumes(Volumes):
 class NodeIncarnation:
     """One process of a node. ``node`` is None until it has started."""
 
-    def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
+    def __init__(self, world: World, sid: int, env: SimulatedEnvironment) -> None:
         self.sid = sid
         self.env = env
         self.node: KafkaNode | None = None

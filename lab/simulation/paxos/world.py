@@ -86,7 +86,7 @@ class CheckedService:
     It implements ``consensus.state_machine.StateMachine``.
     """
 
-    def __init__(self, world: "World", sid: int, service: KvService) -> None:
+    def __init__(self, world: World, sid: int, service: KvService) -> None:
         self.service = service
         self.check, self.flush = service.check, service.flush
         self.read_ready, self.read_failed = service.read_ready, service.read_failed
@@ -110,7 +110,7 @@ class CheckedService:
 class HostIncarnation:
     """One process of a member. ``host`` is None until recovery has succeeded."""
 
-    def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
+    def __init__(self, world: World, sid: int, env: SimulatedEnvironment) -> None:
         self.world = world
         self.sid = sid
         self.env = env

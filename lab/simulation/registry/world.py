@@ -52,13 +52,13 @@ class MemberProcess(store.HostIncarnation):
         row_listeners: Receive the argument of ``KvService.rows_changed``, after the catalog.
     """
 
-    world: "World"
+    world: World
     registry: Registry
     api: ConsulApi
     eureka: EurekaServer
     shown: Tables
 
-    def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
+    def __init__(self, world: World, sid: int, env: SimulatedEnvironment) -> None:
         super().__init__(world, sid, env)
         self.serving = False
         self.requests: dict[int, Responded] = {}

@@ -31,7 +31,7 @@ _WHILE_LOADING: Final = frozenset((b"INFO", b"CLIENT", b"SUBSCRIBE", b"CONFIG", 
 class RedisConnection(RedisHandler):
     """One connection to the server."""
 
-    def __init__(self, server: "RedisServer") -> None:
+    def __init__(self, server: RedisServer) -> None:
         super().__init__()
         self.channels: dict[bytes, None] = {}
         default = server.users[b"default"]
@@ -105,7 +105,7 @@ class MasterLink(RedisHandler):
     ``up`` is True once the replication stream flows. With ``takeover``, PSYNC FAILOVER promotes the peer first.
     """
 
-    def __init__(self, server: "RedisServer", takeover: bool) -> None:
+    def __init__(self, server: RedisServer, takeover: bool) -> None:
         super().__init__()
         self.up = self.was_up = self.over = False
         self._server = server

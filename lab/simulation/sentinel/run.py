@@ -55,7 +55,7 @@ class Run(run.Run[World]):
 
         def stalled() -> str | None:
             now = [len(writer.acknowledged) for writer in unpinned]
-            return None if all(map(int.__gt__, now, before)) else "some writer does not succeed"
+            return None if all(map(int.__gt__, now, before, strict=False)) else "some writer does not succeed"
 
         self._until(lambda: world.disagreement() or self._outside_set() or stalled(), "the sentinels do not recover")
         self._operator.stop()

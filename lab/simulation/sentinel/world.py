@@ -71,7 +71,7 @@ class _CheckedMonitor(Monitor):
 class SentinelIncarnation:
     """One run of a sentinel process. ``monitor`` is None until ``begin``."""
 
-    def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
+    def __init__(self, world: World, sid: int, env: SimulatedEnvironment) -> None:
         self.world = world
         self.sid = sid
         self.env = env
@@ -142,7 +142,7 @@ class SentinelIncarnation:
 class ServerIncarnation:
     """One process of a simulated Redis server, from its start to its crash."""
 
-    def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
+    def __init__(self, world: World, sid: int, env: SimulatedEnvironment) -> None:
         self.sid = sid
         self.env = env
         options = world.options

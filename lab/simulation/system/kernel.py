@@ -63,7 +63,7 @@ class EventLoop(asyncio.SelectorEventLoop):
 class Command:
     """A running ``quorate`` command, with the methods of ``subprocess.Popen`` that apply."""
 
-    def __init__(self, kernel: "Kernel", argv: Sequence[str], stdout: TextIO, stderr: TextIO) -> None:
+    def __init__(self, kernel: Kernel, argv: Sequence[str], stdout: TextIO, stderr: TextIO) -> None:
         self.args = list(argv)
         self.returncode: int | None = None
         self.state = ProcessState(stdout, stderr)
@@ -121,7 +121,7 @@ class Command:
 class _LogRouter(logging.Handler):
     """Writes each record to the standard error of the process that logs it."""
 
-    def __init__(self, kernel: "Kernel") -> None:
+    def __init__(self, kernel: Kernel) -> None:
         super().__init__()
         self._kernel = kernel
         self.setFormatter(logging.Formatter("%(asctime)s %(levelname)-5s %(name)s: %(message)s"))
@@ -146,7 +146,7 @@ class Kernel:
         seed: Determines the random numbers of all processes, and the latencies.
     """
 
-    _active: "Kernel | None" = None
+    _active: Kernel | None = None
 
     def __init__(self, seed: int = 0) -> None:
         self.failures: list[str] = []

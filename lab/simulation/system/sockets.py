@@ -173,7 +173,7 @@ class Socket:
         listener._backlog.append(accepted)
         listener._notify()
 
-    def accept(self) -> tuple["Socket", Any]:
+    def accept(self) -> tuple[Socket, Any]:
         self._require(self.readable)
         assert self._backlog is not None
         accepted = self._backlog.popleft()

@@ -63,7 +63,7 @@ class DatabaseTransaction:
 class BranchObserver:
     """Holds the callback for each end of a branch: ``on_end(server, branch name, committed, was prepared)``."""
 
-    def __init__(self, on_end: Callable[["SimDatabase", str, bool, bool], None]) -> None:
+    def __init__(self, on_end: Callable[[SimDatabase, str, bool, bool], None]) -> None:
         self.on_end = on_end
 
 
@@ -141,7 +141,7 @@ class SimDatabase:
         slow = 200 if self.slow and self.stream.chance(self.slow) else 1
         return 1 + self.stream.around(self.delay) * slow
 
-    def send(self, session: "SimSession", statement: str) -> PendingResult:
+    def send(self, session: SimSession, statement: str) -> PendingResult:
         pending = PendingResult(self.name, statement)
         session.in_flight = True
         broken = self.resets and self.stream.chance(self.resets)
@@ -154,13 +154,13 @@ class SimDatabase:
         self.scheduler.at(at, self._receive, self._arrive, session, statement, pending, bool(broken))
         return pending
 
-    def _break(self, session: "SimSession", pending: PendingResult) -> None:
+    def _break(self, session: SimSession, pending: PendingResult) -> None:
         session.broken = True
         pending.exchange = None  # No response arrives.
         pending.resolve(Failed(ConnectionBrokenError("the connection was reset")))
         self.end_session(session)
 
-    def _arrive(self, session: "SimSession", statement: str, pending: PendingResult, broken: bool) -> None:
+    def _arrive(self, session: SimSession, statement: str, pending: PendingResult, broken: bool) -> None:
         if not self.up or session.id not in self.sessions:
             session.broken = True
             self.scheduler.after(
@@ -181,7 +181,7 @@ class SimDatabase:
             return
         self.scheduler.after(self._delay(), self._replied, session, pending, result)
 
-    def _replied(self, session: "SimSession", pending: PendingResult, result: Done[Any] | Failed) -> None:
+    def _replied(self, session: SimSession, pending: PendingResult, result: Done[Any] | Failed) -> None:
         if session.broken or not self.up:
             session.broken = True
             pending.exchange = None  # The response is lost.
@@ -189,12 +189,12 @@ class SimDatabase:
         session.in_flight = False
         pending.resolve(result)
 
-    def client_closed(self, session: "SimSession") -> None:
+    def client_closed(self, session: SimSession) -> None:
         """Handle a close by the client. The server sees it after everything that was sent before."""
         at = max(self.scheduler.now + self._delay(), session.last_arrival + 1)
         self.scheduler.at(at, self._receive, self.end_session, session)
 
-    def end_session(self, session: "SimSession") -> None:
+    def end_session(self, session: SimSession) -> None:
         if self.sessions.pop(session.id, None) is None:
             return
         for txn in list(self.txns.values()):
@@ -275,16 +275,16 @@ class SimDatabase:
     def record_outcome(self, txn: DatabaseTransaction, committed: bool) -> None:
         raise NotImplementedError
 
-    def transaction_of(self, session: "SimSession") -> DatabaseTransaction | None:
+    def transaction_of(self, session: SimSession) -> DatabaseTransaction | None:
         for txn in self.txns.values():
             if txn.owner == session.id:
                 return txn
         return None
 
-    def execute(self, session: "SimSession", statement: str) -> StatementResult:
+    def execute(self, session: SimSession, statement: str) -> StatementResult:
         raise NotImplementedError
 
-    def cancel(self, session: "SimSession") -> SqlError:
+    def cancel(self, session: SimSession) -> SqlError:
         """Cancel a request that has been executed, and return its error."""
         raise NotImplementedError
 

@@ -98,7 +98,7 @@ class SimStore:
         self.pending_writes -= 1
         try:
             work()
-        except (ConflictError, LockedError):
+        except ConflictError, LockedError:
             return
 
     def _do(self, work: Any, pending: PendingResult) -> None:

@@ -84,7 +84,7 @@ class SpecRecorder(Protocol):
 class MemberIncarnation:
     """One process of a member. ``member`` is None until recovery has succeeded."""
 
-    def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
+    def __init__(self, world: World, sid: int, env: SimulatedEnvironment) -> None:
         self.world = world
         self.sid = sid
         self.env = env
@@ -400,7 +400,7 @@ class _BlindElection(Election):
     The election is only a hint, and no guarantee of Zab may depend on it.
     """
 
-    def __init__(self, world: "World", peer: Peer, stream: RandomStream) -> None:
+    def __init__(self, world: World, peer: Peer, stream: RandomStream) -> None:
         super().__init__(peer.replica)
         self._world = world
         self._stream = stream

@@ -147,7 +147,7 @@ def timeout(arguments: argparse.Namespace) -> float:
     return float(arguments.timeout)
 
 
-def _tls(arguments: argparse.Namespace, credentials: Mapping[str, str]) -> "ssl.SSLContext | None":
+def _tls(arguments: argparse.Namespace, credentials: Mapping[str, str]) -> ssl.SSLContext | None:
     if arguments.tls and not arguments.cacert and "ca" not in credentials:
         from quorate.runtime.tls.context import client_context
 
@@ -171,7 +171,7 @@ def _password(arguments: argparse.Namespace) -> str | None:
     return os.environ[_PASSWORD]
 
 
-def kafka_client(arguments: argparse.Namespace) -> "KafkaClient":
+def kafka_client(arguments: argparse.Namespace) -> KafkaClient:
     """Return a client. Options override ``--command-config``, which overrides the running cluster's credentials."""
     from quorate.cluster.inspection.kafka import ClientProperties, KafkaClient, Login, read_client_properties
 
@@ -191,7 +191,7 @@ def kafka_client(arguments: argparse.Namespace) -> "KafkaClient":
     return KafkaClient(target.address, tls=context, login=login, timeout=timeout(arguments))
 
 
-def zookeeper_client(arguments: argparse.Namespace) -> "ZooKeeperClient":
+def zookeeper_client(arguments: argparse.Namespace) -> ZooKeeperClient:
     """Return a client. Options override the running cluster's credentials."""
     from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 

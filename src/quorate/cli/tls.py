@@ -25,7 +25,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         )
 
 
-def context(arguments: argparse.Namespace, credentials: Mapping[str, str] | None = None) -> "ssl.SSLContext | None":
+def context(arguments: argparse.Namespace, credentials: Mapping[str, str] | None = None) -> ssl.SSLContext | None:
     """Return the client's SSL context, or None without TLS. Raises UsageError.
 
     A file that the options do not name is taken from the ``credentials`` of a discovered cluster.

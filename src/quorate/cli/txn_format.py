@@ -210,7 +210,7 @@ def _blocking(found: BranchStatus) -> str:
     return text + table(rows)
 
 
-def _entry(participant: str, entry: "IdEntry") -> str:
+def _entry(participant: str, entry: IdEntry) -> str:
     """Describe a Kafka branch. Values are left to the JSON, because they may be large or confidential."""
     of = "" if entry.producer is None else f", transactional id {entry.producer.transactional_id}"
     text = f"Kafka transaction at {participant}: {entry.status.value}, attempt {entry.attempt}{of}\n"
@@ -268,7 +268,7 @@ def _branch_json(found: BranchStatus) -> dict[str, Any]:
     }
 
 
-def _entry_json(entry: "IdEntry") -> dict[str, Any]:
+def _entry_json(entry: IdEntry) -> dict[str, Any]:
     events = [
         {
             "topic": event.topic,

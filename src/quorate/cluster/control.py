@@ -234,7 +234,7 @@ class ControlServer:
             )
         return Completion(self.faults.advance(service, round(seconds * 1000)), f"{service} {seconds:g} s later")
 
-    def _rule_book(self) -> "RuleBook":
+    def _rule_book(self) -> RuleBook:
         self._require_faults("faults per request need a cluster that was started")
         if self.faults.rules is None:
             from quorate.faults.rule_book import RuleBook

@@ -53,7 +53,7 @@ class ControlClient:
                 self.path = file.read()
                 """The path of the control socket."""
             self._socket = self._connect()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise UsageError(
                 f"no `quorate up` runs with the data folder {data_dir}; name one with --data-dir"
             ) from None

@@ -491,7 +491,7 @@ def _recorded(marker: str) -> _Marker:
         return _Marker({})
     except OSError as error:
         raise UsageError(f"{marker} cannot be read: {_reason(error)}") from None
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         raise UsageError(f"{marker} is damaged, so its members' ports are unknown") from None
     raise UsageError(f"{marker} has layout {layout!r}, expected {LAYOUT}; name another folder with --data-dir")
 
@@ -601,7 +601,7 @@ def _owner(lock: int) -> int:
         os.kill(int(text), 0)
     except ProcessLookupError:
         return 0
-    except (PermissionError, OverflowError):
+    except PermissionError, OverflowError:
         pass
     return int(text)
 

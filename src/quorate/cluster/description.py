@@ -30,7 +30,7 @@ class Producer(Protocol):
     def original_ports(self) -> Collection[int]:
         """The ports of the user's servers for which its members stand, as far as it knows them."""
 
-    def members(self, site: "Site") -> Sequence[MemberSpec]:
+    def members(self, site: Site) -> Sequence[MemberSpec]:
         """Return the members. This is called once, in the supervisor's process. Raises UsageError."""
 
 

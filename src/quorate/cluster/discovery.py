@@ -147,7 +147,7 @@ def _query(data_dir: str) -> RunningCluster | None:
             return None
     except SupervisorTimeoutError:
         raise
-    except (UsageError, ClusterError, OSError):
+    except UsageError, ClusterError, OSError:
         return None
     return RunningCluster(
         found.data_dir, control.path, found.endpoints, found.credentials, without_clients, bool(found.upstream)

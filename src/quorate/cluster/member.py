@@ -51,7 +51,7 @@ class MemberSpec(NamedTuple):
 
     container: str = ""
     """The name of the container that this member replaces. Commands accept it in place of ``name``."""
-    network: "ContainerNetwork | None" = None
+    network: ContainerNetwork | None = None
     """Its container's network. The supervisor passes this to ``command`` and ``proxy`` in environment variables."""
     names: Sequence[str] = ()
     """The host names of its container."""

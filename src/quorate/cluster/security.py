@@ -101,7 +101,7 @@ def secured_options(
     return options._replace(security=found, certificates=generate(options.host, options.host_ip))
 
 
-def tls_context(credentials: Mapping[str, str]) -> "ssl.SSLContext | None":
+def tls_context(credentials: Mapping[str, str]) -> ssl.SSLContext | None:
     """Return a client's context for a member with these ``Service.credentials``, or None if it does not use TLS."""
     if "ca" not in credentials:
         return None

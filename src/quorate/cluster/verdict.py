@@ -25,7 +25,7 @@ class Verdict(NamedTuple):
     green: bool
     """True if a write through each member would succeed, and the members agree on the membership and the leader."""
 
-    def with_problem(self, member: str, text: str) -> "Verdict":
+    def with_problem(self, member: str, text: str) -> Verdict:
         """Return a copy of this verdict with one more problem, and with ``green`` set to False."""
         return Verdict(self.states, {**self.problems, text: [*self.problems.get(text, ()), member]}, False)
 

@@ -2,12 +2,10 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Concatenate, ParamSpec
-
-_P = ParamSpec("_P")
+from typing import Concatenate
 
 
-def recursive(function: Callable[Concatenate[Callable[..., None], _P], None]) -> Callable[_P, None]:
+def recursive[**P](function: Callable[Concatenate[Callable[..., None], P], None]) -> Callable[P, None]:
     """Decorate a nested function so that it receives itself as its first argument.
 
     A nested function that uses its own name forms a reference cycle with everything that it refers to, such as a

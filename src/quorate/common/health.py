@@ -37,7 +37,7 @@ class Health(NamedTuple):
     """True for a leader whose protocol does not name the leader in ``view``."""
 
     @staticmethod
-    def of(fields: object) -> "Health":
+    def of(fields: object) -> Health:
         """Return the health in a decoded JSON object. Raises ValueError."""
         match fields:
             case {"problem": str(problem), "cluster_problems": list(problems), "view": dict(view), **rest}:
@@ -53,7 +53,7 @@ class Health(NamedTuple):
         return MARKER + json.dumps(self._asdict())
 
     @staticmethod
-    def find(response: bytes) -> "Health | None":
+    def find(response: bytes) -> Health | None:
         """Return the health that ``marked`` has put into a response, or None if there is none.
 
         The original servers send none.
@@ -62,7 +62,7 @@ class Health(NamedTuple):
 
         try:
             return Health.of(json.JSONDecoder().raw_decode(response.decode("latin-1").partition(MARKER)[2])[0])
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
 
 

@@ -88,7 +88,7 @@ class Histogram:
         self._settle()
         return self._maximum
 
-    def merged(self, other: "Histogram") -> "Histogram":
+    def merged(self, other: Histogram) -> Histogram:
         """Return a new histogram with the values of both."""
         both = Histogram()
         both._buckets = [mine + theirs for mine, theirs in zip(self.buckets, other.buckets, strict=True)]

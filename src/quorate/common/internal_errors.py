@@ -28,7 +28,7 @@ GRACE: Final = 5 * SECOND
 _log = logging.getLogger(__name__)
 _total = 0
 _times: deque[float] = deque(maxlen=10_000)
-_watchdogs: "WeakSet[Watchdog]" = WeakSet()
+_watchdogs: WeakSet[Watchdog] = WeakSet()
 
 
 def total() -> int:

@@ -1,9 +1,6 @@
 """Java's hash codes, where clients can see them: in the choice of a coordinator, and in the order of lists."""
 
 from collections.abc import Callable, Collection
-from typing import TypeVar
-
-Key = TypeVar("Key")
 
 
 def java_hash(text: str) -> int:
@@ -19,7 +16,7 @@ def java_hash(text: str) -> int:
     return value - (value >> 31 << 32)
 
 
-def hash_map_order(
+def hash_map_order[Key](
     keys: Collection[Key], hash_code: Callable[[Key], int], *, copied: bool = False, capacity: int = 16
 ) -> list[Key]:
     """Return the keys in the order of a Java ``HashMap``: by bucket, and then in the order of their insertion.

@@ -11,7 +11,7 @@ _SECRETS = ("password", "secret", "tokens", "credentials", "conninfo")
 """Words that mark a key as secret, so that its value is left out of error messages."""
 
 
-def read(file: str) -> "Table":
+def read(file: str) -> Table:
     """Read a TOML file and return its top-level table. Raises ConfigError, which names the file."""
     return Table(user_files.read_toml(file), "", file)
 
@@ -51,10 +51,10 @@ class Table:
         """Return all keys, for a table whose keys are chosen by the user."""
         return list(self._values)
 
-    def table(self, key: str) -> "Table":
+    def table(self, key: str) -> Table:
         return Table(self._get(key, None, "a table", lambda value: isinstance(value, dict)), self.key(key), self.file)
 
-    def tables(self, key: str) -> list["Table"]:
+    def tables(self, key: str) -> list[Table]:
         found = self._get(
             key,
             None,

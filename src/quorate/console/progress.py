@@ -14,7 +14,7 @@ def progress_of(service: Service, address: Address, responses: Sequence[bytes]) 
     """Parse a member's progress, or return an empty one if the responses do not contain it."""
     try:
         return service.measure.read(address, responses)
-    except (ValueError, LookupError, TypeError, OverflowError, RemoteProtocolError):
+    except ValueError, LookupError, TypeError, OverflowError, RemoteProtocolError:
         return Progress()
 
 

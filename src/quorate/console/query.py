@@ -4,13 +4,13 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Final, Generic, TypeVar
+from typing import Final, TypeVar
 from urllib.parse import urlencode
 
 from quorate.console.language import _
 from quorate.errors import UsageError
 
-_T = TypeVar("_T")
+T = TypeVar("T")
 
 ROOT: Final = "/ui/"
 """The path prefix of all views. Consul's users expect this one."""
@@ -43,10 +43,10 @@ def _decoded(name: str, value: str) -> tuple[str, str]:
 
 
 @dataclass(frozen=True)
-class ListPage(Generic[_T]):
+class ListPage[T]:
     """The rows of page ``number``, counted from 1, of a list with ``total`` rows."""
 
-    rows: Sequence[_T]
+    rows: Sequence[T]
     number: int
     total: int
     size: int = PAGE_SIZE
@@ -93,12 +93,12 @@ class Query:
         try:
             at = datetime.fromisoformat(text)
             return max(round(at.replace(tzinfo=at.tzinfo or UTC).timestamp() * 1000), 0)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise UsageError(
                 _("{name} is {text!r}, expected one such as 2026-01-31T12:00:00", name=name, text=text[:40])
             ) from None
 
-    def page(self, rows: Sequence[_T], name_of: Callable[[_T], str] | None = None) -> ListPage[_T]:
+    def page(self, rows: Sequence[T], name_of: Callable[[T], str] | None = None) -> ListPage[T]:
         """Return the part of ``rows`` that the parameter ``page`` selects.
 
         With ``name_of``, keep only the rows whose name contains the parameter ``q``.

@@ -90,5 +90,5 @@ def _time(milliseconds: float) -> str:
     """
     try:
         return datetime.fromtimestamp(milliseconds / 1000, UTC).isoformat(" ", "milliseconds").removesuffix("+00:00")
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return str(milliseconds)

@@ -134,7 +134,7 @@ class Console:
         self._loading: set[asyncio.Task[None]] = set()
 
     @cached_property
-    def _forms(self) -> "FormHandler":
+    def _forms(self) -> FormHandler:
         from quorate.console.forms.handler import FormHandler
 
         return FormHandler(self.sources)

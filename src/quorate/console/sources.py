@@ -6,7 +6,7 @@ A Consul server also serves a console, but needs none of the clients. They are t
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from quorate.cluster.inspection.errors import NotFoundError
 from quorate.cluster.inspection.service_model import CheckInfo, InstanceInfo
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from quorate.cluster.inspection.sentinel import SentinelInspector
     from quorate.cluster.inspection.zookeeper import ZooKeeperClient
     from quorate.transactions.config import Config
-
-_T = TypeVar("_T")
 
 
 class ServiceSource(Protocol):
@@ -74,20 +72,20 @@ class Sources:
     env: Environment
     members: Mapping[str, Sequence[Address]]
     catalog: ServiceSource | None = None
-    consul: "ConsulInspector | None" = None
-    eureka: "ConsulInspector | None" = None
-    kafka: "KafkaClient | None" = None
-    zookeeper: "ZooKeeperClient | None" = None
-    kv: "KvInspector | None" = None
-    sentinel: "SentinelInspector | None" = None
-    transactions: "Config | None" = None
+    consul: ConsulInspector | None = None
+    eureka: ConsulInspector | None = None
+    kafka: KafkaClient | None = None
+    zookeeper: ZooKeeperClient | None = None
+    kv: KvInspector | None = None
+    sentinel: SentinelInspector | None = None
+    transactions: Config | None = None
     data_dir: str = ""
     faults: bool = False
     on_node: bool = False
-    writers: "Sources | None" = None
+    writers: Sources | None = None
     plots: Plots = field(default_factory=Plots)
     recent: Recent = field(default_factory=Recent)
-    connect: "Callable[[], Sources] | None" = None
+    connect: Callable[[], Sources] | None = None
     jobs: dict[str, Job] = field(default_factory=dict)
     lessons: Callable[[], Mapping[str, Mapping[str, Any]]] | None = None
     playgrounds: Callable[[], Playgrounds] | None = None
@@ -102,7 +100,7 @@ class Sources:
                 await client.close()
 
 
-def require(source: _T | None) -> _T:
+def require[T](source: T | None) -> T:
     """Return ``source``. Raises NotFoundError if it is None."""
     if source is None:
         raise NotFoundError(_("this console was not given an address of that service (see quorate ui --help)"))

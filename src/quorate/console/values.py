@@ -87,7 +87,7 @@ def _is_json(data: bytes) -> bool:
         return False
     try:
         json.loads(data.decode(), parse_int=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

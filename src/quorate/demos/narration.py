@@ -58,14 +58,14 @@ class Demo:
         """Explain the next step, or a term that it uses for the first time."""
         self._step("say", phrase(text, **values))
 
-    def event(self, source: "str | Member", text: str, /, *, at: float = 0, **values: object) -> None:
+    def event(self, source: str | Member, text: str, /, *, at: float = 0, **values: object) -> None:
         """Print something that has happened to a client or a member. ``at`` is its Unix time, if it is not now."""
         self._step("event", phrase(text, **values), source, at=at)
 
     def message(
         self,
-        source: "str | Member",
-        target: "str | Member",
+        source: str | Member,
+        target: str | Member,
         text: str,
         /,
         *,
@@ -78,7 +78,7 @@ class Demo:
 
     def node(
         self,
-        node: "str | Member",
+        node: str | Member,
         /,
         *,
         role: str | None = None,
@@ -117,7 +117,7 @@ class Demo:
         """Begin a new picture with the next step. The nodes so far are no longer shown."""
         _write(Clear())
 
-    def fault(self, source: "str | Member", text: str, /, **values: object) -> None:
+    def fault(self, source: str | Member, text: str, /, **values: object) -> None:
         """Print a fault that is about to be injected."""
         self._step("fault", phrase(text, **values), source)
 
@@ -149,7 +149,7 @@ class Demo:
         return found
 
     def _step(
-        self, kind: Kind, text: Text, source: "str | Member" = "", target: "str | Member" = "", at: float = 0
+        self, kind: Kind, text: Text, source: str | Member = "", target: str | Member = "", at: float = 0
     ) -> None:
         _write(Step(kind, text, (at or time.time()) - self.began, _name(source), _name(target)))
 
@@ -167,7 +167,7 @@ def until_killed(function: Callable[..., None], *arguments: object) -> None:
     assert process.exitcode == -signal.SIGKILL, f"the process has the exit status {process.exitcode}, expected SIGKILL"
 
 
-def _name(node: "str | Member") -> str:
+def _name(node: str | Member) -> str:
     return node if isinstance(node, str) else node.name
 
 

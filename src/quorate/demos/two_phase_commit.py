@@ -48,14 +48,14 @@ class Bank(Kv):
         show_locks(self.demo, self.name, prepared=True)
         return vote
 
-    def commit(self, branch: Branch) -> Generator[Any, Any, None]:
+    def commit(self, branch: Branch) -> Generator[Any, Any]:
         yield from super().commit(branch)
         balances = self.balances()
         self.demo.message("coordinator", self.name, "COMMIT: applies the change")
         self.demo.node(self.name, facts=balances)
         show_locks(self.demo, self.name, prepared=False)
 
-    def rollback(self, branch: Branch) -> Generator[Any, Any, None]:
+    def rollback(self, branch: Branch) -> Generator[Any, Any]:
         yield from super().rollback(branch)
         self.demo.message("coordinator", self.name, "ROLLBACK: discards the change")
         show_locks(self.demo, self.name, prepared=False)

@@ -216,7 +216,7 @@ class _Table:
                 expected = difflib.get_close_matches(key, known, 1) or known
                 raise UsageError(f"{self._where}{key}: unknown key, expected {', '.join(expected)}")
 
-    def table(self, key: str) -> "_Table":
+    def table(self, key: str) -> _Table:
         value = self.values.get(key, {})
         if not isinstance(value, dict):
             raise self.error(key, "a table")

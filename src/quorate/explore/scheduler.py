@@ -55,7 +55,7 @@ class Batch(NamedTuple):
     experiments: Sequence[Experiment]
     workloads: Sequence[Workload] = ()
     """The workloads from which the experiments were planned. The coverage report needs them."""
-    sources: Sequence["Source"] = ()
+    sources: Sequence[Source] = ()
     """The further experiments that can be planned now."""
 
 

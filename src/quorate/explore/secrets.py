@@ -79,7 +79,7 @@ class Secrets:
         self._known: set[str] = set()
 
     @classmethod
-    def of(cls, scenario: Scenario) -> "Secrets":
+    def of(cls, scenario: Scenario) -> Secrets:
         """Return the secrets in a scenario's variables and commands, and in the environment that they inherit."""
         secrets = cls()
         secrets.learn_fields(os.environ)

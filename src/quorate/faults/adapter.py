@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from re import Pattern
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from quorate.errors import QuorateError
 from quorate.faults.capture import CAPTURE_MAX, Capture
@@ -15,10 +15,8 @@ MALFORMED: Final = (QuorateError, struct.error, ValueError, LookupError)
 """The errors that an adapter may raise for bytes that it cannot parse. Such bytes pass unchanged."""
 _LENGTH: Final = struct.Struct(">I")
 
-R = TypeVar("R", bound=Request)
 
-
-class Adapter(ABC, Generic[R]):
+class Adapter[R: Request](ABC):
     """Parses the protocol of one connection. By default, each message starts with its length in four bytes.
 
     The methods normally receive a whole message, including its length or header. They receive only its first bytes if:

@@ -34,7 +34,7 @@ class Exchange:
     """The name of the fault that was injected into the request. Only the policy uses this field."""
     marked: bool = False
     """Whether a no-op was sent for this request. The response to the no-op then completes the exchange."""
-    stopped_by: "Fault | None" = None
+    stopped_by: Fault | None = None
     """The fault that replaced the request with a no-op. It is injected when the server responds to the no-op."""
     then: Callable[[], None] | None = None
     """The interceptor's next step after the response."""

@@ -6,19 +6,18 @@ A resource's methods are coroutines even if its client is blocking: see ``quorat
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from quorate.errors import UsageError
 from quorate.optimistic.retry import Retry, repeat
 from quorate.runtime.coroutines import resolved, run_blocking
 
-Value = TypeVar("Value")
 Result = TypeVar("Result")
 
 _DEFAULT_RETRY = Retry()
 
 
-class Versioned(NamedTuple, Generic[Value]):
+class Versioned[Value](NamedTuple):
     """A value with its version.
 
     Attributes:
@@ -30,7 +29,7 @@ class Versioned(NamedTuple, Generic[Value]):
     version: str
 
 
-class Resource(ABC, Generic[Value]):
+class Resource[Value](ABC):
     """Names a value in a store. Creating it does no I/O, and its ``str`` appears in errors.
 
     Its methods implement this module's functions ``read``, ``update`` and ``delete``. Each attempt sends its write at
@@ -64,7 +63,7 @@ class Resource(ABC, Generic[Value]):
         return await repeat(retry or _DEFAULT_RETRY, attempt, str(self), self.is_async)
 
 
-def read(resource: Resource[Value]) -> Versioned[Value]:
+def read[Value](resource: Resource[Value]) -> Versioned[Value]:
     """Return a value with its version.
 
     Args:
@@ -82,7 +81,7 @@ def read(resource: Resource[Value]) -> Versioned[Value]:
     return run_blocking(resource._read())
 
 
-async def aread(resource: Resource[Value]) -> Versioned[Value]:
+async def aread[Value](resource: Resource[Value]) -> Versioned[Value]:
     """Return a value with its version. This is the asyncio variant of ``read``.
 
     Args:
@@ -99,7 +98,7 @@ async def aread(resource: Resource[Value]) -> Versioned[Value]:
     return await resource._read()
 
 
-def update(
+def update[Value](
     resource: Resource[Value], change: Callable[[Value], Any], *, version: str | None = "*", retry: Retry | None = None
 ) -> Versioned[Value]:
     """Change a value without losing a concurrent update, and return what was written.
@@ -135,7 +134,7 @@ def update(
     return run_blocking(resource._update(change, version, retry))
 
 
-async def aupdate(
+async def aupdate[Value](
     resource: Resource[Value], change: Callable[[Value], Any], *, version: str | None = "*", retry: Retry | None = None
 ) -> Versioned[Value]:
     """Change a value without losing a concurrent update. This is the asyncio variant of ``update``.
@@ -160,7 +159,7 @@ async def aupdate(
     return await resource._update(change, version, retry)
 
 
-def delete(resource: Resource[Value], *, version: str | None, retry: Retry | None = None) -> Versioned[Value]:
+def delete[Value](resource: Resource[Value], *, version: str | None, retry: Retry | None = None) -> Versioned[Value]:
     """Delete a row if it still has the given version, and return what was deleted.
 
     Like ``update``, it joins a declared transaction. It also raises the same errors.
@@ -178,7 +177,9 @@ def delete(resource: Resource[Value], *, version: str | None, retry: Retry | Non
     return run_blocking(resource._delete(version, retry))
 
 
-async def adelete(resource: Resource[Value], *, version: str | None, retry: Retry | None = None) -> Versioned[Value]:
+async def adelete[Value](
+    resource: Resource[Value], *, version: str | None, retry: Retry | None = None
+) -> Versioned[Value]:
     """Delete a row if it still has the given version. This is the asyncio variant of ``delete``.
 
     Args:

@@ -44,7 +44,7 @@ class KvKey(Key):
             unchanged, lease = records.modified_at(self._key, old.metadata.modified), old.metadata.lease
         try:
             committed = await resolved(self._client.commit([unchanged], [records.put(self._key, value, lease=lease)]))
-        except (errors.ConflictError, errors.LeaseExpiredError):  # The end of a lease deletes its keys.
+        except errors.ConflictError, errors.LeaseExpiredError:  # The end of a lease deletes its keys.
             return None
         except errors.OutcomeUnknownError as error:
             raise self._unknown(error) from error

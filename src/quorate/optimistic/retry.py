@@ -304,7 +304,9 @@ class Retry:
         return called
 
 
-async def repeat(policy: Retry, attempt: Callable[[], Coroutine[Any, Any, Value]], name: str, is_async: bool) -> Value:
+async def repeat[Value](
+    policy: Retry, attempt: Callable[[], Coroutine[Any, Any, Value]], name: str, is_async: bool
+) -> Value:
     """Retry a coroutine function that serves blocking and asyncio clients: see ``quorate.runtime.coroutines``."""
 
     def call() -> Any:
@@ -338,7 +340,7 @@ def _is_generator(function: Callable[..., object]) -> TypeError:
 
 
 @overload
-def retry(function: Callable[Parameters, Value], /) -> Callable[Parameters, Value]: ...
+def retry[**Parameters, Value](function: Callable[Parameters, Value], /) -> Callable[Parameters, Value]: ...
 
 
 @overload

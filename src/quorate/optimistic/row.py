@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from quorate.errors import UsageError
 from quorate.optimistic.core import Resource, Versioned
@@ -26,7 +26,7 @@ from quorate.optimistic.versions import compare
 from quorate.sql import drivers
 from quorate.sql.adapter import Adapter, Columns
 
-_Write: TypeAlias = Callable[[Statements, Columns], Awaitable[Columns]]
+type _Write = Callable[[Statements, Columns], Awaitable[Columns]]
 """Updates or deletes a row that has been read, and returns the result. Raises _NoMatchError."""
 
 _users: Final[dict[int, object]] = {}

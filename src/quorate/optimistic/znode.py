@@ -95,7 +95,7 @@ class Znode(Key):
     async def _attempt(self, change: Callable[[Any], Any], version: str | None) -> Versioned[Any]:
         try:
             return await super()._attempt(change, version)
-        except (MissingValueError, VersionMismatchError):
+        except MissingValueError, VersionMismatchError:
             # Sync and try once more, because this server may lag behind the one at which the caller saw the znode. The
             # retry is safe, because nothing was written.
             await resolved(self._client.sync(self._key))

@@ -153,11 +153,11 @@ class Backlog:
             gauge("quorate_outbox_failing_events", "Events whose last attempt has failed", status.failing),
         ]
 
-    def describe(self) -> list["Metric"]:
+    def describe(self) -> list[Metric]:
         """Return nothing, so that prometheus_client does not query the database when this object is registered."""
         return []
 
-    def collect(self) -> Iterator["Metric"]:
+    def collect(self) -> Iterator[Metric]:
         """Yield the metrics for prometheus_client."""
         from prometheus_client.core import GaugeMetricFamily
 

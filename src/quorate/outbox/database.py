@@ -32,8 +32,8 @@ class Database(NamedTuple):
     """A parsed address. Its connections are in autocommit mode."""
 
     dialect: Dialect
-    driver_call: partial[Any]
-    """The driver's ``connect``, with its arguments."""
+    driver_call: Any
+    """The driver's ``connect`` with its arguments, as a ``partial``. mypy would take that type for a method."""
     setup: Sequence[object]
     """The first statements of each connection."""
     error: type[Exception]

@@ -89,7 +89,7 @@ class _Channel:
 
     producer: Any
     used_at: float
-    transfers: dict["_Transfer", None] = field(default_factory=dict)
+    transfers: dict[_Transfer, None] = field(default_factory=dict)
 
 
 @dataclass(slots=True, eq=False)

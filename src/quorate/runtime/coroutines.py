@@ -6,9 +6,7 @@ then, so the coroutine never suspends, and ``run_blocking`` can run it without a
 
 from collections.abc import Coroutine
 from contextlib import AsyncExitStack
-from typing import Any, TypeVar
-
-Value = TypeVar("Value")
+from typing import Any
 
 
 async def resolved(result: Any) -> Any:
@@ -23,7 +21,7 @@ async def enter(stack: AsyncExitStack, manager: Any) -> Any:
     return stack.enter_context(manager)
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, Value]) -> Value:
+def run_blocking[Value](coroutine: Coroutine[Any, Any, Value]) -> Value:
     """Run a coroutine that uses only blocking clients, and return its result."""
     try:
         coroutine.send(None)

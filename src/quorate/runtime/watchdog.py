@@ -25,14 +25,14 @@ class Watchdog:
         self._wakes_at = math.inf
         self._thread: threading.Thread | None = None
 
-    def watching(self, until: float, interrupt: Callable[[], None]) -> "Watch":
+    def watching(self, until: float, interrupt: Callable[[], None]) -> Watch:
         """Return a context manager that calls ``interrupt`` if its block is still running at the time ``until``.
 
         ``until`` is a value of ``time.monotonic``. ``interrupt`` runs in another thread, and must not block or raise.
         """
         return Watch(self, until, interrupt)
 
-    def add(self, watch: "Watch") -> None:
+    def add(self, watch: Watch) -> None:
         with self._lock:
             self._watches.add(watch)
             if self._thread is None:
@@ -42,7 +42,7 @@ class Watchdog:
                 self._changed.notify()
             self._wakes_at = min(self._wakes_at, watch.until)
 
-    def remove(self, watch: "Watch") -> None:
+    def remove(self, watch: Watch) -> None:
         """End a watch. Afterwards its function is not running, and is never called."""
         with self._lock:
             self._watches.discard(watch)

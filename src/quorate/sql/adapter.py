@@ -6,12 +6,12 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from enum import Enum, auto
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from quorate.errors import UsageError
 from quorate.runtime.coroutines import enter, resolved
 
-Columns: TypeAlias = dict[str, Any]
+type Columns = dict[str, Any]
 
 _UNQUOTABLE: Final = re.compile(r'["`%:\\\0]')
 """The characters that identifiers must not contain.

@@ -5,7 +5,7 @@ No error message has the password.
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Final, Protocol, runtime_checkable
 from urllib.parse import parse_qs, quote, unquote, unquote_to_bytes, urlsplit
 
 from quorate.common.extras import importing
@@ -38,7 +38,7 @@ class SqlAlchemyUrl(Protocol):
     def translate_connect_args(self, *, username: str) -> dict[str, Any]: ...
 
 
-DatabaseAddress: TypeAlias = str | SqlAlchemyUrl | Mapping[str, Any]
+type DatabaseAddress = str | SqlAlchemyUrl | Mapping[str, Any]
 """A URL, a connection string of libpq, SQLAlchemy's ``engine.url``, or Django's ``settings.DATABASES["default"]``."""
 
 

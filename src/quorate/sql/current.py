@@ -18,7 +18,7 @@ from quorate.errors import UsageError
 class _Scope:
     """A context manager that is part of the record while it is entered."""
 
-    _parent: "_Scope | None" = None
+    _parent: _Scope | None = None
     _is_open = False
     is_repeated = False
     """True for an attempt that has been given up. It stays in the record of the tasks that it has left behind."""

@@ -27,7 +27,7 @@ REPLICATION_WAIT = "SyncRepWaitForLSN"
 PostgreSQL then reports success, although the standby has not confirmed the commit. So a session that sees this warning
 closes its connection and raises ConnectionBrokenError.
 """
-attached: "WeakValueDictionary[int, Session]" = WeakValueDictionary()
+attached: WeakValueDictionary[int, Session] = WeakValueDictionary()
 """The sessions that have a branch, by the ``id`` of the driver's connection."""
 UNCONFIRMED = "the wait for the synchronous standby was cancelled"
 _ENDING = re.compile(r"\s*(?:--|/\*|commit|end|abort|prepare|rollback(?!\s+to\b))", re.IGNORECASE)
@@ -44,7 +44,7 @@ class Protection(IntEnum):
     """The connection uses a Unix socket."""
 
     @classmethod
-    def of(cls, context: object) -> "Protection":
+    def of(cls, context: object) -> Protection:
         """Return the protection of a connection that requires TLS with this ``SSLContext``, if it is one."""
         if not isinstance(context, ssl.SSLContext):
             return cls.NONE
@@ -78,7 +78,7 @@ class Script(str):
 
     statements: Sequence[str]
 
-    def __new__(cls, statements: Sequence[str]) -> "Script":
+    def __new__(cls, statements: Sequence[str]) -> Script:
         script = super().__new__(cls, "; ".join(statements))
         script.statements = statements
         return script

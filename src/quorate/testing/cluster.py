@@ -43,7 +43,7 @@ from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.variables import cluster_variables
 from quorate.testing.zookeeper import ZooKeeperService
 
-_RUNNING: "weakref.WeakSet[Cluster]" = weakref.WeakSet()
+_RUNNING: weakref.WeakSet[Cluster] = weakref.WeakSet()
 
 
 class Cluster:
@@ -124,7 +124,7 @@ class Cluster:
         self._initialize(description, by_service)
 
     @classmethod
-    def _of(cls, producer: Producer) -> "Cluster":
+    def _of(cls, producer: Producer) -> Cluster:
         """Return a temporary cluster with the members that ``producer`` describes. It is not started yet."""
         cluster = cls.__new__(cls)
         cluster._initialize(ClusterDescription([producer]), {})
@@ -137,7 +137,7 @@ class Cluster:
         self._supervisor: SupervisorProcess | None = None
         self.data_dir = ""
 
-    def start(self, timeout: float | None = None) -> "Cluster":
+    def start(self, timeout: float | None = None) -> Cluster:
         """Start the cluster, and return it once all members are serving.
 
         Args:
@@ -257,7 +257,7 @@ class Cluster:
         if supervisor is not None:
             supervisor.close()
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         return self.start()
 
     def __exit__(
@@ -269,7 +269,7 @@ class Cluster:
         finally:
             self.close()
 
-    async def __aenter__(self) -> "Cluster":
+    async def __aenter__(self) -> Cluster:
         return await asyncio.to_thread(self.start)
 
     async def __aexit__(

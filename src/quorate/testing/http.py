@@ -32,11 +32,11 @@ class HttpService(Service):
 class RecordedHttpService(HttpService):
     """An HTTP service that records its calls. By default, it responds with the status 200 and ``{}``."""
 
-    def __init__(self, service_set: SharedState, recorder: "HttpRecorder") -> None:
+    def __init__(self, service_set: SharedState, recorder: HttpRecorder) -> None:
         super().__init__(service_set)
         self._recorder = recorder
 
-    def calls(self) -> "list[HttpCall]":
+    def calls(self) -> list[HttpCall]:
         """Return the executed calls, each with ``method``, ``path``, ``idempotency_key``, ``body`` and ``status``."""
         return list(self._recorder.calls)
 
@@ -64,7 +64,7 @@ class RecordedHttpService(HttpService):
 
 
 @contextmanager
-def serving(recorder: "HttpRecorder") -> Iterator[str]:
+def serving(recorder: HttpRecorder) -> Iterator[str]:
     """Run a recorder on its own thread, so that a test may block, and yield its address."""
     with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
         address, loop = runner.run(recorder.start()), runner.get_loop()

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import closing, suppress
 from functools import wraps
 from http.client import HTTPConnection
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, TypeVar
 
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.inspection.errors import AlreadyExistsError, NotFoundError, UnreachableError
@@ -22,7 +22,6 @@ from quorate.testing.members import HostsService, Member, SharedState
 from quorate.testing.specs import Kafka, text_of
 
 Value = TypeVar("Value")
-Arguments = ParamSpec("Arguments")
 
 
 class KafkaService(HostsService):
@@ -43,7 +42,7 @@ class KafkaService(HostsService):
         """The topics that ``reset`` has kept, and that ``create_topic`` has not been asked for since."""
 
     @property
-    def aio(self) -> "AsyncKafkaHelpers":
+    def aio(self) -> AsyncKafkaHelpers:
         """The helpers as coroutines, which let the other tasks of an async test run: ``await kafka.aio.records(…)``."""
         return AsyncKafkaHelpers(self)
 
@@ -387,7 +386,9 @@ class AsyncKafkaHelpers:
         self.reset = _on_thread(kafka.reset)
 
 
-def _on_thread(helper: Callable[Arguments, Value]) -> Callable[Arguments, Coroutine[Any, Any, Value]]:
+def _on_thread[**Arguments, Value](
+    helper: Callable[Arguments, Value],
+) -> Callable[Arguments, Coroutine[Any, Any, Value]]:
     @wraps(helper)
     async def call(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Value:
         return await asyncio.to_thread(helper, *args, **kwargs)

@@ -19,14 +19,13 @@ from quorate.testing.blocking_client import TIMEOUT, BlockingClient
 from quorate.testing.faults import RequestFaults
 from quorate.testing.specs import Spec
 
-Value = TypeVar("Value")
 Part = TypeVar("Part", bound="Service")
 
 _PAUSE: Final = 2 * MILLISECOND
 _PAUSE_MAX: Final = 50 * MILLISECOND
 
 
-def wait_for(poll: Callable[[], Value | None], failure: str) -> Value:
+def wait_for[Value](poll: Callable[[], Value | None], failure: str) -> Value:
     """Return the first true result of ``poll``. Raises ClusterError with ``failure`` after a minute."""
     until, pause = real_clock.monotonic() + TIMEOUT / SECOND, _PAUSE / SECOND
     while not (found := poll()):
@@ -123,7 +122,7 @@ class Member:
         self._control.send(messages.Resume(self.name))
         self._control.send(messages.Serve([self.name]))
 
-    def cut(self, *others: "Member", clients: bool = False) -> None:
+    def cut(self, *others: Member, clients: bool = False) -> None:
         """Partition the member from other members. Connections stay open, and their data arrives after ``heal``.
 
         Args:

@@ -47,7 +47,7 @@ class Spec:
         return {self.name: self}
 
     @property
-    def services(self) -> "dict[str, Spec]":
+    def services(self) -> dict[str, Spec]:
         """The services of ``quorate up`` that this specification starts, by name."""
         return {self.name: self}
 

@@ -8,7 +8,7 @@ from quorate.common.time_units import SECOND
 from quorate.faults import HELPER
 from quorate.servers.kv.protocol.commands import DELETE_RANGE, Write
 from quorate.testing.blocking_client import TIMEOUT
-from quorate.testing.members import HostsService, Value
+from quorate.testing.members import HostsService
 
 
 class KvService(HostsService):
@@ -31,7 +31,7 @@ class KvService(HostsService):
         super().reset()
         self._run(lambda client: client.commit([], [Write(DELETE_RANGE, b"\0", b"")]))
 
-    def _run(self, work: Callable[[Client], Awaitable[Value]]) -> Value:
+    def _run[Value](self, work: Callable[[Client], Awaitable[Value]]) -> Value:
         """Call ``work`` with a client of the leader."""
 
         async def run(address: str) -> Value:

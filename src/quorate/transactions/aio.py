@@ -80,7 +80,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
         self.engine.forked()
         self._init_process_state()
 
-    async def __aenter__(self) -> "Coordinator":
+    async def __aenter__(self) -> Coordinator:
         try:
             await self.start()
         except BaseException:
@@ -93,7 +93,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
     ) -> None:
         await self.close()
 
-    def start(self) -> "asyncio.Task[None]":
+    def start(self) -> asyncio.Task[None]:
         """Check the participants and start the recovery sweeps. Transactions also work without this call.
 
         A coordinator that was closed can be started again, also on another event loop.
@@ -139,7 +139,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
 
     # ---- Transactions
 
-    def transaction(self, timeout: float | None = None) -> "Transaction":
+    def transaction(self, timeout: float | None = None) -> Transaction:
         """Create a transaction, for use with ``async with``.
 
         Inside a block of this coordinator, the new block joins that transaction and keeps its time limit.
@@ -154,7 +154,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
             raise UsageError("Django's settings name other databases now; close the coordinator and start it again")
         return Transaction(self, timeout)
 
-    def in_background(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+    def in_background(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Run a coroutine in a task that ``close`` waits for."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
@@ -234,7 +234,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
             await asyncio.sleep(every)
 
 
-async def _shielded(task: "asyncio.Task[Any]") -> None:
+async def _shielded(task: asyncio.Task[Any]) -> None:
     """Await a task that continues if the caller is cancelled. Its outcome then appears only in the log."""
     try:
         await asyncio.shield(task)
@@ -268,7 +268,7 @@ class Transaction(BaseTransaction):
         The transaction is then rolled back after the prepare, because nothing else would end it before its deadline.
         """
 
-    async def __aenter__(self) -> "Transaction":
+    async def __aenter__(self) -> Transaction:
         self._enter()
         return self
 
@@ -338,7 +338,7 @@ class Transaction(BaseTransaction):
         return handle
 
     @property
-    def kv(self) -> "AsyncKv":
+    def kv(self) -> AsyncKv:
         """The keys of the store that holds the decision log, as part of this transaction.
 
         Raises:
@@ -430,7 +430,7 @@ class Transaction(BaseTransaction):
                 self.coordinator.in_background(self._call_hooks_after(task))
             raise
 
-    async def _call_hooks_after(self, commit: "asyncio.Task[None]") -> None:
+    async def _call_hooks_after(self, commit: asyncio.Task[None]) -> None:
         await asyncio.wait({commit})
         await self._call_hooks()
 

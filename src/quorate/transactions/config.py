@@ -250,7 +250,7 @@ def _kafka(name: str, table: Table) -> Callable[[], Any]:
     from quorate.transactions.kafka import Kafka
     from quorate.transactions.participants.kafka.participant import RETAIN_BYTES, RETAIN_BYTES_MAX, TRANSACTION_TIMEOUT
 
-    options = _limits(table) | _password(table, "sasl_password") | _password(table, "ssl_password")
+    options: dict[str, Any] = _limits(table) | _password(table, "sasl_password") | _password(table, "ssl_password")
     options["transaction_timeout"] = table.seconds(
         "transaction_timeout", 0.001, DURATION_MAX / SECOND, TRANSACTION_TIMEOUT / SECOND
     )

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar, Generic, Self, TypeVar
+from typing import Any, ClassVar, Self, TypeVar
 
 from quorate.clients.kv.aio import Client as AsyncClient
 from quorate.clients.kv.sync import Client
@@ -35,10 +35,9 @@ BATCH_DELAY = 100 * MILLISECOND
 """The time for which completed transactions are collected, so that one write to the log marks all of them."""
 
 ClientT = TypeVar("ClientT", AsyncClient, Client)
-ExecutorT = TypeVar("ExecutorT", AsyncExecutor, BlockingExecutor)
 
 
-class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
+class BaseCoordinator[ClientT: (AsyncClient, Client), ExecutorT: (AsyncExecutor, BlockingExecutor)](ABC):
     """Opens the decision log and owns the engine. A subclass adds the background work and the waiting."""
 
     _asynchronous: ClassVar[bool]

@@ -63,7 +63,7 @@ class Postgres(PostgresParticipant):
     """
 
     def __init__(
-        self, name: str, conninfo: "str | URL", *, direct: "str | URL" = "", max_open: int = MAX_OPEN, **options: Any
+        self, name: str, conninfo: str | URL, *, direct: str | URL = "", max_open: int = MAX_OPEN, **options: Any
     ) -> None:
         """Describe the database. No connection is opened yet.
 
@@ -138,7 +138,7 @@ class XaDatabase(XaParticipant):
     def __init__(
         self,
         name: str,
-        url: "str | URL" = "",
+        url: str | URL = "",
         *,
         database: str = "",
         ignore_tables: Sequence[str] = (),

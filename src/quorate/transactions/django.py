@@ -145,7 +145,7 @@ class _Alias:
         return _KINDS[self._kind], {"database": name, **chosen}
 
 
-_aliases: "weakref.WeakSet[_Alias]" = weakref.WeakSet()
+_aliases: weakref.WeakSet[_Alias] = weakref.WeakSet()
 
 
 def _uses_test_databases() -> bool:

@@ -139,12 +139,12 @@ class Metrics:
         ProcessCollector(registry=registry)
         return generate_latest(registry)
 
-    def collect(self) -> "Iterator[Metric]":
+    def collect(self) -> Iterator[Metric]:
         with self._lock:
             families = [*self._of_transactions(), *self._of_recovery()]
         yield from families
 
-    def _of_transactions(self) -> "Iterator[Metric]":
+    def _of_transactions(self) -> Iterator[Metric]:
         yield _family("begun", "Transactions begun", "counter", [((), self.begun_total)])
         yield _family(
             "ended",
@@ -165,7 +165,7 @@ class Metrics:
             [((("participant", of), ("outcome", what)), count) for (of, what), count in self.heuristic_total.items()],
         )
 
-    def _of_recovery(self) -> "Iterator[Metric]":
+    def _of_recovery(self) -> Iterator[Metric]:
         yield _family("sweeps", "Rounds of recovery", "counter", _by(self.sweeps_total, "result"))
         yield _family("last_sweep_timestamp_seconds", "Unix time of the last sweep", "gauge", [((), self.last_sweep)])
         yield _family(
@@ -237,7 +237,7 @@ def _by(values: Mapping[str, float], label: str) -> list[tuple[Labels, float]]:
     return [(((label, of),), value) for of, value in values.items()]
 
 
-def _family(name: str, text: str, kind: str, samples: Iterable[tuple[Labels, float]]) -> "Metric":
+def _family(name: str, text: str, kind: str, samples: Iterable[tuple[Labels, float]]) -> Metric:
     from prometheus_client import Metric
 
     full = f"quorate_transactions_{name}"
@@ -247,7 +247,7 @@ def _family(name: str, text: str, kind: str, samples: Iterable[tuple[Labels, flo
     return family
 
 
-def _histogram(name: str, text: str, found: Iterable[tuple[Labels, Histogram]]) -> "Metric":
+def _histogram(name: str, text: str, found: Iterable[tuple[Labels, Histogram]]) -> Metric:
     from prometheus_client import Metric
 
     full = f"quorate_transactions_{name}"

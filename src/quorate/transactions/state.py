@@ -26,7 +26,7 @@ class State(StrEnum):
     def has_ended(self) -> bool:
         return self in (State.COMMITTED, State.ABORTED, State.IN_DOUBT)
 
-    def to(self, following: "State") -> "State":
+    def to(self, following: State) -> State:
         """Return ``following``, which must be a state that can follow this one."""
         assert following in _FOLLOWING[self], f"{self} cannot become {following}"
         return following

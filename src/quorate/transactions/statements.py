@@ -20,7 +20,7 @@ from quorate.errors import UsageError
 from quorate.sql import current
 from quorate.transactions.lifecycle import TransactionState
 
-owners: "weakref.WeakKeyDictionary[Any, TransactionState]" = weakref.WeakKeyDictionary()
+owners: weakref.WeakKeyDictionary[Any, TransactionState] = weakref.WeakKeyDictionary()
 """The transaction of each enlisted connection of a framework."""
 _WRAPPERS = ("contextlib", "quorate")
 

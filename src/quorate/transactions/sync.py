@@ -90,7 +90,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         self._reopening = threading.RLock()
         self._init_process_state()
 
-    def __enter__(self) -> "Coordinator":
+    def __enter__(self) -> Coordinator:
         try:
             self.start()
         except BaseException:
@@ -160,7 +160,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
 
     # ---- Transactions
 
-    def transaction(self, timeout: float | None = None) -> "Transaction":
+    def transaction(self, timeout: float | None = None) -> Transaction:
         """Create a transaction, for use with ``with``.
 
         Inside a block of this coordinator, the new block joins that transaction and keeps its time limit.
@@ -291,7 +291,7 @@ class Transaction(BaseTransaction):
         self._thread: int | None = None
         """The thread that entered this transaction with ``with``, or else the one that enlisted Django connections."""
 
-    def __enter__(self) -> "Transaction":
+    def __enter__(self) -> Transaction:
         self._thread = self._thread or threading.get_ident()
         self._enter()
         return self
@@ -355,7 +355,7 @@ class Transaction(BaseTransaction):
         return self.coordinator.executor.run(self._txn.enlist(what, resource, modes)).handle
 
     @property
-    def kv(self) -> "SyncKv":
+    def kv(self) -> SyncKv:
         """Transactional access to the keys of the store that holds the decision log.
 
         Raises:

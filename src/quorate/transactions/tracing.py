@@ -40,7 +40,7 @@ class Trace:
         if token is not None:
             _contexts().detach(token)
 
-    def phase(self, phase: str, participant: str) -> "Span":
+    def phase(self, phase: str, participant: str) -> Span:
         attributes = {"quorate.gtid": self._gtid, "quorate.phase": phase}
         name = phase
         if participant:

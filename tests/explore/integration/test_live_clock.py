@@ -37,7 +37,7 @@ def library(tmp_path_factory: pytest.TempPathFactory) -> ClockLibrary:
 
 
 @contextmanager
-def running(clocks: LocalClocks, code: str) -> Iterator["subprocess.Popen[str]"]:
+def running(clocks: LocalClocks, code: str) -> Iterator[subprocess.Popen[str]]:
     script = f"import asyncio, os, select, signal, sys, threading, time\nDAY = {DAY}\n{code}"
     environment, pipe = clocks.for_app("app", os.environ), subprocess.PIPE
     with subprocess.Popen([sys.executable, "-uc", script], env=environment, stdin=pipe, stdout=pipe, text=True) as app:
@@ -47,7 +47,7 @@ def running(clocks: LocalClocks, code: str) -> Iterator["subprocess.Popen[str]"]
             app.kill()
 
 
-def skip_until_output(clocks: LocalClocks, app: "subprocess.Popen[str]", *, fires_servers_timers: bool = False) -> str:
+def skip_until_output(clocks: LocalClocks, app: subprocess.Popen[str], *, fires_servers_timers: bool = False) -> str:
     assert app.stdout is not None
     deadline = time.monotonic() + TIMEOUT_S
     while not select.select([app.stdout], [], [], 0.01)[0]:

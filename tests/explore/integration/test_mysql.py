@@ -71,7 +71,7 @@ def url(cluster: Cluster) -> str:
     return cluster.mysql.url
 
 
-def execute(url: str, script: str) -> "pymysql.Connection[Any]":
+def execute(url: str, script: str) -> pymysql.Connection[Any]:
     """Run statements on a new connection, and return it."""
     address = urlsplit(url)
     connection = pymysql.connect(

@@ -5,6 +5,7 @@ import subprocess
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import Any
 
 import psycopg
 import pytest
@@ -94,7 +95,8 @@ def test_a_migration_tool_does_not_see_the_log_of_a_large_table(postgres_url: st
     asyncio.run(track())
     with engine.connect() as connection:
         context = MigrationContext.configure(connection, opts={"include_schemas": True})
-        assert [table.name for _, table in compare_metadata(context, MetaData())] == ["items"]
+        differences: Any = compare_metadata(context, MetaData())
+        assert [table.name for _, table in differences] == ["items"]
 
 
 @pytest.mark.parametrize("size", SIZES)

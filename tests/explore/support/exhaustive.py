@@ -41,7 +41,7 @@ class State(NamedTuple):
     data: tuple[str, ...]
 
     @classmethod
-    def of(cls, ending: Ending) -> "State":
+    def of(cls, ending: Ending) -> State:
         data = []
         for entry in ending.data:
             values = [value for value in entry.fields.values() if not (value.isdigit() and int(value) >= FIRST_NEW_ID)]

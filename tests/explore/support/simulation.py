@@ -219,7 +219,7 @@ def _snapshot(keys: Mapping[str, str], sql: SqlServer) -> Snapshot:
 class SimulatedProcess:
     """One copy of an app. Its code gets this object, and uses it to reach the server and the clock."""
 
-    def __init__(self, app: App, tap: Tap, servers: SimulatedServers, simulation: "Simulation") -> None:
+    def __init__(self, app: App, tap: Tap, servers: SimulatedServers, simulation: Simulation) -> None:
         self.app = app
         self.is_started = self.writes_archive = False
         self.is_first_copy = tap.name == tap.app
@@ -470,7 +470,7 @@ class SimulatedApplication:
     has_newer_schema = False
     schema_made_at: float | None = None
 
-    def __init__(self, described: Scenario, simulation: "Simulation", *, real_restarts: bool) -> None:
+    def __init__(self, described: Scenario, simulation: Simulation, *, real_restarts: bool) -> None:
         self.can_move_clocks = bool(described.later)
         self.servers = SimulatedServers(SimulatedClocks(simulation.programs), simulation.schema, self._note_ending)
         self.clocks = None if real_restarts else self.servers.clocks

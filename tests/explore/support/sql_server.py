@@ -51,7 +51,7 @@ class _Lock(NamedTuple):
     value: int | None
     is_shared: bool = False
 
-    def blocks(self, other: "_Lock") -> bool:
+    def blocks(self, other: _Lock) -> bool:
         return self[:3] == other[:3] and not (self.is_shared and other.is_shared)
 
 
@@ -62,7 +62,7 @@ class _Transaction:
         self.awaited: _Transaction | None = None
         self.has_ended = asyncio.Event()
 
-    def waits_for(self, other: "_Transaction") -> bool:
+    def waits_for(self, other: _Transaction) -> bool:
         return self.awaited is not None and (self.awaited is other or self.awaited.waits_for(other))
 
 

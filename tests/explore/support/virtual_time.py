@@ -2,9 +2,6 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import TypeVar
-
-Value = TypeVar("Value")
 
 
 class _VirtualLoop(asyncio.BaseEventLoop):
@@ -29,6 +26,6 @@ class _VirtualLoop(asyncio.BaseEventLoop):
         return
 
 
-def run_virtually(coroutine: Coroutine[None, None, Value]) -> Value:
+def run_virtually[Value](coroutine: Coroutine[None, None, Value]) -> Value:
     with asyncio.Runner(loop_factory=_VirtualLoop) as runner:
         return runner.run(coroutine)

@@ -32,10 +32,10 @@ class Bank:
             self.mariadb.participant("stock"),
         ]
 
-    def pg(self) -> "psycopg.Connection[tuple[Any, ...]]":
+    def pg(self) -> psycopg.Connection[tuple[Any, ...]]:
         return psycopg.connect(self.postgres.conninfo, autocommit=True)
 
-    def my(self) -> "pymysql.Connection[pymysql.cursors.Cursor]":
+    def my(self) -> pymysql.Connection[pymysql.cursors.Cursor]:
         return pymysql.connect(**self.mariadb.parameters, autocommit=True)
 
     def open(self) -> None:

@@ -32,7 +32,7 @@ class DroppingProxy:
         self._accepting = threading.Thread(target=self._accept, daemon=True)
         self._accepting.start()
 
-    def __enter__(self) -> "DroppingProxy":
+    def __enter__(self) -> DroppingProxy:
         return self
 
     def __exit__(
@@ -96,7 +96,7 @@ class DroppingProxy:
                 self._threads.append(thread)
                 thread.start()
 
-    def _forward_requests(self, pair: "_Pair") -> None:
+    def _forward_requests(self, pair: _Pair) -> None:
         with suppress(OSError):
             while data := pair.client.recv(_CHUNK):
                 if self._pattern is not None and self._pattern in data.lower():
@@ -105,7 +105,7 @@ class DroppingProxy:
                 pair.server.sendall(data)
         self._disconnect(pair)
 
-    def _forward_responses(self, pair: "_Pair") -> None:
+    def _forward_responses(self, pair: _Pair) -> None:
         with suppress(OSError):
             while data := pair.server.recv(_CHUNK):
                 if pair.losing:
@@ -114,7 +114,7 @@ class DroppingProxy:
                 pair.client.sendall(data)
         self._disconnect(pair)
 
-    def _disconnect(self, pair: "_Pair") -> None:
+    def _disconnect(self, pair: _Pair) -> None:
         for one in (pair.client, pair.server):
             with suppress(OSError):
                 one.shutdown(socket.SHUT_RDWR)

@@ -53,7 +53,7 @@ class Database:
         self.run(f"drop table if exists {', '.join(TABLES)}")
 
     @contextmanager
-    def tables(self) -> Iterator["Database"]:
+    def tables(self) -> Iterator[Database]:
         self.run(*outbox.ddl(self.dialect))
         try:
             yield self

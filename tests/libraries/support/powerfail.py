@@ -33,7 +33,7 @@ class PowerFailures:
         self._genuine = (os.fsync, os.fdatasync)
         self._copies = 0
 
-    def __enter__(self) -> "PowerFailures":
+    def __enter__(self) -> PowerFailures:
         self.all_durable()
         for name, genuine in zip(("fsync", "fdatasync"), self._genuine, strict=True):
             setattr(os, name, self._listening(genuine))

@@ -30,7 +30,7 @@ def find_seed(protocol: str, name: str) -> int | None:
         try:
             if bug.run(seed).failure:
                 return seed
-        except (AttributeError, NameError, TypeError):
+        except AttributeError, NameError, TypeError:
             # The patch no longer fits the code, which proves nothing about the simulation.
             raise
         except Exception:

@@ -73,7 +73,7 @@ class Driver(ABC):
         """Configure, format and start the members, and age the cluster. The mount points exist."""
 
     @abstractmethod
-    def copy(self, root: Path) -> "Driver":
+    def copy(self, root: Path) -> Driver:
         """Return a stopped cluster with the same members and settings on other addresses, with its files written."""
 
     @abstractmethod

@@ -59,7 +59,7 @@ class _OpenFile:
 
     scarce = False
 
-    def __init__(self, disk: "VirtualDisk", path: str, file: VirtualFile) -> None:
+    def __init__(self, disk: VirtualDisk, path: str, file: VirtualFile) -> None:
         self._disk = disk
         self._path = path
         self._file = file
@@ -161,7 +161,7 @@ class VirtualDisk:
             raise error
         return file.read(offset, length)
 
-    def file(self, path: str) -> "_OpenFile":
+    def file(self, path: str) -> _OpenFile:
         return _OpenFile(self, path, self.files.file(path))
 
     def read_later(self, path: str, file: VirtualFile, offset: int, length: int, done: ReadDone) -> None:

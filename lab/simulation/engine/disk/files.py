@@ -356,7 +356,7 @@ class VirtualFiles:
         self._journal = []
         self.changes += 1
 
-    def flip_bit(self, stream: RandomStream, path: str) -> "BitFlip | None":
+    def flip_bit(self, stream: RandomStream, path: str) -> BitFlip | None:
         """Flip a random bit of the file. Return None if the file is empty."""
         file = self.files[path]
         if file.size == 0:
@@ -373,14 +373,14 @@ class VirtualFiles:
         self.changes += 1
         return BitFlip(path, file, offset, bit, file.data[offset])
 
-    def undo_flip(self, flip: "BitFlip") -> None:
+    def undo_flip(self, flip: BitFlip) -> None:
         """Undo a flip, unless the file is gone or the byte has changed since (for example by a power loss)."""
         data = flip.file.data
         if self.files.get(flip.path) is flip.file and flip.offset < len(data) and data[flip.offset] == flip.value:
             data[flip.offset] ^= 1 << flip.bit
             self.changes += 1
 
-    def durable(self) -> "DurableView":
+    def durable(self) -> DurableView:
         return DurableView(self, dict(self._durable), dict(self.folders))
 
 

@@ -299,8 +299,9 @@ class _Parser(argparse.ArgumentParser):
                 self._fail(f"invalid choice: {value!r}{suggestion}")
         super()._check_value(action, value)
 
-    def format_help(self) -> str:
-        return super().format_help() + _section("examples", [f"quorate {example}" for example in self._examples()])
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
+        examples = _section("examples", [f"quorate {example}" for example in self._examples()])
+        return super().format_help(formatter) + examples
 
 
 class _RootParser(_Parser):
@@ -309,7 +310,7 @@ class _RootParser(_Parser):
     def _examples(self) -> list[str]:
         return list(_FIRST_EXAMPLES)
 
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         width = max(map(len, COMMANDS))
         groups = [
             _section(heading, [f"{name:{width}}  {purpose}" for name, (purpose, *_) in group.items()])

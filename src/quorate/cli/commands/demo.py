@@ -106,7 +106,7 @@ def _print_json(event: Event) -> None:
     sys.stdout.flush()
 
 
-def _run_one(runner: "_Runner", arguments: argparse.Namespace, name: str, show: Callable[[Event], None]) -> Step:
+def _run_one(runner: _Runner, arguments: argparse.Namespace, name: str, show: Callable[[Event], None]) -> Step:
     """Run a demo, and write its page if ``--html`` is given. Return the step that failed, or else the last check."""
     own_postgres = name in _WITH_POSTGRES and not arguments.postgres and not _lacking(name)
     events = runner.run(MECHANISMS[name], arguments.postgres if name in _WITH_POSTGRES else "", own_postgres, show)
@@ -118,7 +118,7 @@ def _run_one(runner: "_Runner", arguments: argparse.Namespace, name: str, show: 
     return [event for event in events if isinstance(event, Step) and event.kind in ("check", "failure")][-1]
 
 
-def _narrate(runner: "_Runner", pager: Pager, arguments: argparse.Namespace, language: str) -> int:
+def _narrate(runner: _Runner, pager: Pager, arguments: argparse.Namespace, language: str) -> int:
     """Run the demos with their output as text, and return 1 if one has failed, or else 0."""
 
     def show(event: Event) -> None:

@@ -113,7 +113,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _try_clients(
-    members: "list[_Member]", verdicts: dict[str, Verdict], timeout: float, context: "ssl.SSLContext | None"
+    members: list[_Member], verdicts: dict[str, Verdict], timeout: float, context: ssl.SSLContext | None
 ) -> None:
     """Act as a client of each member whose service reports no problem, and add the failures to ``verdicts``."""
     tried = [member for member in members if member.port and verdicts[member.service.name].green]
@@ -140,7 +140,7 @@ def _try_clients(
             verdicts[name] = verdicts[name].with_problem(member.shown, f"a test request failed: {error}")
 
 
-def _verdicts(members: "list[_Member]", members_only: bool, *, discovered: bool) -> dict[str, Verdict]:
+def _verdicts(members: list[_Member], members_only: bool, *, discovered: bool) -> dict[str, Verdict]:
     """Return the verdict on each service that has members."""
     # A cluster that was started with one Redis server is not meant to fail over.
     no_failover = discovered and sum(member.service.name == "redis" for member in members) < 2
@@ -152,18 +152,18 @@ def _verdicts(members: "list[_Member]", members_only: bool, *, discovered: bool)
     return verdicts
 
 
-def _table(members: "list[_Member]", service: Service, verdict: Verdict) -> str:
+def _table(members: list[_Member], service: Service, verdict: Verdict) -> str:
     rows = [(member.shown, *member.row(verdict)) for member in members if member.service.name == service.name]
     problems = "".join(f"{printable(problem)}\n" for problem in verdict.problems)
     return table([("member", "role", *service.columns), *rows]) + problems
 
 
-def _parse_members(addresses: list[str]) -> "list[_Member]":
+def _parse_members(addresses: list[str]) -> list[_Member]:
     kinds = tuple(service for service in SERVICES.values() if not service.optional or service is eureka.SERVICE)
     return [_Member(*_address(part), kinds) for text in addresses for part in text.split(",") if part]
 
 
-def _discovered(data_dir: str | None) -> "list[_Member]":
+def _discovered(data_dir: str | None) -> list[_Member]:
     cluster = discovery.find(data_dir)
     members = []
     for service in SERVICES.values():
@@ -290,7 +290,7 @@ def _address(text: str) -> tuple[str, int]:
     return host, port
 
 
-def _probe_all(members: list[_Member], timeout: float, context: "ssl.SSLContext | None") -> None:
+def _probe_all(members: list[_Member], timeout: float, context: ssl.SSLContext | None) -> None:
     """Probe until every member has returned a valid status, or all probes have ended."""
     for member in members:
         member.forget()
@@ -301,7 +301,7 @@ def _probe_all(members: list[_Member], timeout: float, context: "ssl.SSLContext 
 
 
 def _send_probes(
-    pair: list[tuple[_Member, list[tuple[Service, int]]]], timeout: float, context: "ssl.SSLContext | None"
+    pair: list[tuple[_Member, list[tuple[Service, int]]]], timeout: float, context: ssl.SSLContext | None
 ) -> None:
     """Send the given probes to the given members concurrently."""
     with selectors.DefaultSelector() as selector:
@@ -317,7 +317,7 @@ def _send_probes(
         prober.close()
 
 
-def _prober(selector: selectors.BaseSelector, context: "ssl.SSLContext | None", secured: bool) -> Prober:
+def _prober(selector: selectors.BaseSelector, context: ssl.SSLContext | None, secured: bool) -> Prober:
     if context is None and not secured:
         return Prober(selector)
     from quorate.cluster.status_tls import TlsProber

@@ -115,7 +115,7 @@ def _operator(coordinator: Coordinator) -> Operator:
     engine = coordinator.engine
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         # A container's user need not be in the password file.
         user = str(os.getuid())
     return Operator(engine.participants, engine.log, engine.space, f"operator {user}@{socket.gethostname()}")

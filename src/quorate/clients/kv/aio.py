@@ -62,7 +62,7 @@ class Lease:
             no member is reachable.
     """
 
-    def __init__(self, client: "Client", id_: int, ttl: float) -> None:
+    def __init__(self, client: Client, id_: int, ttl: float) -> None:
         self.id = id_
         self.ttl = ttl
         self.lost = asyncio.Event()
@@ -72,7 +72,7 @@ class Lease:
         """Revoke the lease and delete its keys. See ``Client.revoke``."""
         await self._client.revoke(self, timeout)
 
-    async def __aenter__(self) -> "Lease":
+    async def __aenter__(self) -> Lease:
         return self
 
     async def __aexit__(self, *exc: object) -> None:
@@ -132,7 +132,7 @@ class Client:
         """The counters of ``transact``."""
         return self._requests.metrics
 
-    async def __aenter__(self) -> "Client":
+    async def __aenter__(self) -> Client:
         return self
 
     async def __aexit__(self, *exc: object) -> None:
@@ -178,7 +178,7 @@ class Client:
                     status, response = await channel.request(wire.GET, _NOW + data, deadline)
                     if status == wire.DONE:
                         return item_of(response)
-                except (ConnectionLostError, TimeoutError):
+                except ConnectionLostError, TimeoutError:
                     """The general path below retries the request."""
         item, _ = await self._requests.read(data, revision, deadline, seconds, staleness=staleness)
         return item
@@ -247,7 +247,7 @@ class Client:
         *,
         version: int | None = None,
         revision: int | None = None,
-        lease: "Lease | int" = 0,
+        lease: Lease | int = 0,
         timeout: float | None = None,
     ) -> int:
         """Set a key, optionally as a compare-and-set.
@@ -439,7 +439,7 @@ class Client:
         body = commands.keys_body(keys)
         try:
             status, _ = await channel.request(wire.TURN, body, deadline, id_)
-        except (ConnectionLostError, TimeoutError):
+        except ConnectionLostError, TimeoutError:
             return 0
         if status != wire.DONE:
             return 0
@@ -532,7 +532,7 @@ class Client:
                 channel.unwatch(id_)
 
     async def _open_watch(
-        self, after: int, first: bytes, last: bytes, events: "asyncio.Queue[tuple[int, bytes]]"
+        self, after: int, first: bytes, last: bytes, events: asyncio.Queue[tuple[int, bytes]]
     ) -> tuple[Channel, int] | None:
         """Open a watch on the leader. Return None if the caller should retry."""
         body = wire.U64.pack(after) + wire.pack_range(first, last)
@@ -543,7 +543,7 @@ class Client:
             status, response = await channel.request(
                 wire.WATCH, body, asyncio.get_running_loop().time() + self.timeout, id_
             )
-        except (ConnectionLostError, TimeoutError):
+        except ConnectionLostError, TimeoutError:
             await asyncio.sleep(0.05)
             return None
         if status == wire.COMPACTED:
@@ -565,7 +565,7 @@ class Client:
 
 
 async def _events(
-    channel: Channel, events: "asyncio.Queue[tuple[int, bytes]]"
+    channel: Channel, events: asyncio.Queue[tuple[int, bytes]]
 ) -> AsyncIterator[tuple[int, Event | None]]:
     """Yield (last fully delivered revision, event). The event is None for a progress notification.
 

@@ -114,7 +114,7 @@ class Channel(asyncio.Protocol):
             if self._next and self._next not in self._pending and self._next not in self._watches:
                 return self._next
 
-    def request(self, op: int, body: bytes, deadline: float, id_: int = 0) -> "asyncio.Future[tuple[int, bytes]]":
+    def request(self, op: int, body: bytes, deadline: float, id_: int = 0) -> asyncio.Future[tuple[int, bytes]]:
         """Send a request, and return a future of the response's status and body.
 
         The future fails with TimeoutError at most about 20 ms after ``deadline``, which is in loop time.
@@ -151,7 +151,7 @@ class Channel(asyncio.Protocol):
         if not proof:
             return
 
-        def proved(done: "asyncio.Future[tuple[int, bytes]]") -> None:
+        def proved(done: asyncio.Future[tuple[int, bytes]]) -> None:
             if done.cancelled() or done.exception() or done.result()[0] != wire.DONE:
                 self.proof = make
 

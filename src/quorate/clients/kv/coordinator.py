@@ -123,10 +123,10 @@ class AsyncCoordinatorClient:
         return (await self._requests.submit("tidy", commands.TIDY, body, deadline, seconds)).numbers[0]
 
 
-def _blocking(
+def _blocking[**Arguments, Value](
     method: Callable[Concatenate[AsyncCoordinatorClient, Arguments], Coroutine[Any, Any, Value]],
-) -> Callable[Concatenate["CoordinatorClient", Arguments], Value]:
-    def run(self: "CoordinatorClient", /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Value:
+) -> Callable[Concatenate[CoordinatorClient, Arguments], Value]:
+    def run(self: CoordinatorClient, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Value:
         return self._thread.run(method(self._inner, *arguments, **named))
 
     return run

@@ -286,7 +286,7 @@ class Router:
                     status, body = await channel.request(
                         wire.HELLO, GREETING, asyncio.get_running_loop().time() + CONNECT_TIMEOUT / SECOND
                     )
-                except (ConnectionLostError, TimeoutError):
+                except ConnectionLostError, TimeoutError:
                     continue
                 if status == wire.DONE:
                     self._update_topology(json.loads(body))

@@ -102,7 +102,7 @@ class Session:
                     status, response = await channel.request(wire.WRITE, data, deadline)
                     if status == wire.DONE:
                         return response
-                except (ConnectionLostError, TimeoutError):
+                except ConnectionLostError, TimeoutError:
                     """The general path below resends the command with the same sequence number."""
             sent = channel is not None
             _, response = await router.call(operation, wire.WRITE, data, deadline, seconds, write=True, sent=sent)

@@ -97,7 +97,7 @@ class Lease:
         """Revoke the lease and delete its keys."""
         self._thread.run(self._inner.revoke(timeout))
 
-    def __enter__(self) -> "Lease":
+    def __enter__(self) -> Lease:
         return self
 
     def __exit__(self, *exc: object) -> None:
@@ -130,7 +130,7 @@ class Client:
         self._thread = LoopThread("quorate-kv-client", partial(RequestRejectedError, "this client is closed"))
         self.coordinator = CoordinatorClient(self._inner.coordinator, self._thread)
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         return self
 
     def __exit__(self, *exc: object) -> None:

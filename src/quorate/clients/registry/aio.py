@@ -65,7 +65,7 @@ class Client:
         self._transport = Transport(parse_addresses(addresses), tls, token)
         self._held: list[Registration | Lock] = []
 
-    async def __aenter__(self) -> "Client":
+    async def __aenter__(self) -> Client:
         return self
 
     async def __aexit__(self, *exc: object) -> None:

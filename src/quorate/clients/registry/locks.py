@@ -108,7 +108,7 @@ class Lock:
         if not found.missing and not _held(found):
             await self._request("DELETE", self._path, {"cas": found.json()[0]["ModifyIndex"]})
 
-    async def __aenter__(self) -> "Lock":
+    async def __aenter__(self) -> Lock:
         return self
 
     async def __aexit__(self, *exc: object) -> None:

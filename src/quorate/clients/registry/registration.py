@@ -77,7 +77,7 @@ class Registration:
             await task
         await self._transport.request("PUT", f"/v1/agent/service/deregister/{escaped(self.id)}", seconds=self._seconds)
 
-    async def __aenter__(self) -> "Registration":
+    async def __aenter__(self) -> Registration:
         return self
 
     async def __aexit__(self, *exc: object) -> None:

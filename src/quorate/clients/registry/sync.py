@@ -29,7 +29,7 @@ Value = TypeVar("Value")
 class Registration:
     """The blocking form of ``registration.Registration``."""
 
-    def __init__(self, client: "Client", inner: registration.Registration) -> None:
+    def __init__(self, client: Client, inner: registration.Registration) -> None:
         self.id = inner.id
         self._client = client
         self._inner = inner
@@ -42,7 +42,7 @@ class Registration:
         """Stop the heartbeats and deregister the instance."""
         self._client.run(self._inner.deregister())
 
-    def __enter__(self) -> "Registration":
+    def __enter__(self) -> Registration:
         return self
 
     def __exit__(self, *exc: object) -> None:
@@ -59,7 +59,7 @@ class Lock:
         1
     """
 
-    def __init__(self, client: "Client", inner: locks.Lock) -> None:
+    def __init__(self, client: Client, inner: locks.Lock) -> None:
         self.name = inner.name
         self.token = inner.token
         self._client = client
@@ -74,7 +74,7 @@ class Lock:
         """Release the lock."""
         self._client.run(self._inner.release())
 
-    def __enter__(self) -> "Lock":
+    def __enter__(self) -> Lock:
         return self
 
     def __exit__(self, *exc: object) -> None:
@@ -102,7 +102,7 @@ class Client:
         self._inner = aio.Client(addresses, timeout=timeout, tls=tls, token=token)
         self._thread = LoopThread("quorate-registry-client", partial(RegistryError, "this client is closed"))
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         return self
 
     def __exit__(self, *exc: object) -> None:

@@ -57,7 +57,7 @@ class Container:
         self.command: list[str] = []
         self.notices: list[str] = []
 
-    def process(self, number: int, environment: dict[str, str]) -> "Container":
+    def process(self, number: int, environment: dict[str, str]) -> Container:
         """Return the container as one of its servers sees it. All views share the address, files and notices."""
         view = self if number == 1 else copy.copy(self)
         view.name = self.replica if number == 1 else f"{self.replica}.{number}"

@@ -55,7 +55,7 @@ class Definition:
     unset: list[str] = field(default_factory=list)
     errors: list[ConfigError] = field(default_factory=list)
 
-    def merged(self, later: "Definition") -> "Definition":
+    def merged(self, later: Definition) -> Definition:
         keys = _merge(self.keys, later.keys)
         return Definition(later.name, keys, self.unset + later.unset, self.errors + later.errors)
 

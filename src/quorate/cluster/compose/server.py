@@ -58,7 +58,7 @@ def dry_run_stage() -> Iterator[Stage]:
 class Home:
     """A member's folder. Its subfolder ``root`` stands for ``/``, and has copies of the files that the server reads."""
 
-    def __init__(self, server: "Server", number: int, stage: Stage) -> None:
+    def __init__(self, server: Server, number: int, stage: Stage) -> None:
         self.stage = stage
         self.number = number
         self.folder = stage.folder(server.service, number, server.container.name)
@@ -187,7 +187,7 @@ class Server(ABC):
         """Apply an init job's call if it is supported and addressed to this server. Return whether it was applied."""
         return False
 
-    def meet(self, servers: Sequence["Server"]) -> None:
+    def meet(self, servers: Sequence[Server]) -> None:
         """Receive all servers of the compose file, including this one. This is called before any member is created."""
         self.servers = servers
 

@@ -98,7 +98,7 @@ class _Result(NamedTuple):
     exits: bool = False
 
     @classmethod
-    def unknown(cls, name: str) -> "_Result":
+    def unknown(cls, name: str) -> _Result:
         return cls(UnsupportedError(f"the output of `{name}`"), UnsupportedError(f"the result of `{name}`"))
 
     def text(self) -> str:
@@ -111,12 +111,12 @@ class _Result(NamedTuple):
             raise self.status
         return self.status
 
-    def checked(self) -> "_Result":
+    def checked(self) -> _Result:
         if self.status is False:
             raise UnsupportedError("a command that fails")
         return self
 
-    def then(self, later: "_Result") -> "_Result":
+    def then(self, later: _Result) -> _Result:
         """Return the result of two commands in a row."""
         unknown = [each for each in (self.output, later.output) if isinstance(each, Exception)]
         return later._replace(output=unknown[0] if unknown else bounded(self.text() + later.text()))
@@ -448,7 +448,7 @@ class Shell:
         try:
             first, *arguments = words
             return self._program(first, arguments, piped)
-        except (ValueError, LookupError):
+        except ValueError, LookupError:
             raise UnsupportedError("a command with unexpected arguments") from None
 
     def _program(self, first: str, arguments: list[str], piped: str | None) -> _Result:

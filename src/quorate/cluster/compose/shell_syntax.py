@@ -49,9 +49,9 @@ class Command:
 class If(NamedTuple):
     """An ``if`` statement. An ``elif`` is stored as a nested ``If`` in ``otherwise``."""
 
-    condition: "Script"
-    then: "Script"
-    otherwise: "Script"
+    condition: Script
+    then: Script
+    otherwise: Script
 
 
 class For(NamedTuple):
@@ -59,35 +59,35 @@ class For(NamedTuple):
 
     variable: str
     words: list[str]
-    body: "Script"
+    body: Script
 
 
 class Loop(NamedTuple):
     """A ``while`` or ``until`` loop."""
 
     keyword: str
-    condition: "Script"
-    body: "Script"
+    condition: Script
+    body: Script
 
 
 class Group(NamedTuple):
     """Commands in braces. ``tail`` has the redirections that follow."""
 
-    body: "Script"
+    body: Script
     tail: Command
 
 
 class Background(NamedTuple):
     """The commands before ``&``."""
 
-    body: "Script"
+    body: Script
 
 
 class Function(NamedTuple):
     """The definition of a function."""
 
     name: str
-    body: "Script"
+    body: Script
 
 
 Pipeline = list[Command]

@@ -102,7 +102,7 @@ def parse_yaml(data: bytes, file: str) -> list[Any]:
         for root in roots:
             check_keys(root)
         return [document for document in map(convert, roots) if document is not None]
-    except (RecursionError, TypeError):
+    except RecursionError, TypeError:
         raise ConfigError("invalid YAML: a value contains itself, or a key is not a scalar", file) from None
 
 

@@ -150,7 +150,7 @@ class _MySqlWrapper(Wrapper):
         self._shift_clock()
         self._wait(self._start_server(DATA, socket=""), is_server=True)
 
-    def _start_server(self, directory: str, **listeners: str) -> "subprocess.Popen[bytes]":
+    def _start_server(self, directory: str, **listeners: str) -> subprocess.Popen[bytes]:
         data = self._folder / directory
         paths = {"basedir": self._base, "datadir": data, "tmpdir": self._tmpdir, "pid_file": data / "server.pid"}
         if (data / _ACCOUNTS).exists():

@@ -71,7 +71,7 @@ def run_files(unix_socket: str, database: InitialData) -> None:
             raise UsageError(f"an init file has failed: {error}") from None
 
 
-def run_script(connection: "pymysql.Connection[Any]", script: str, path: str) -> None:
+def run_script(connection: pymysql.Connection[Any], script: str, path: str) -> None:
     """Run the text of the file ``path``. Raises ConfigError with the line of the statement that has failed."""
     for offset, statement in statements(script):
         try:

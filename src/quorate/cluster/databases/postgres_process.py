@@ -163,7 +163,7 @@ class _PostgresWrapper(Wrapper):
         self._shift_clock()
         self._wait(self._start_server(DATA, settings), is_server=True)
 
-    def _start_server(self, directory: str, settings: Mapping[str, object]) -> "subprocess.Popen[bytes]":
+    def _start_server(self, directory: str, settings: Mapping[str, object]) -> subprocess.Popen[bytes]:
         data = self._path / directory
         paths = {"data_directory": data, "hba_file": self._path / HBA, "external_pid_file": data / "external.pid"}
         options = [f"--{name}={value}" for name, value in {**settings, **paths}.items()]

@@ -139,7 +139,7 @@ class Wrapper(ABC):
         text: bytes = b"",
         errors: int | None = None,
         output: int = subprocess.DEVNULL,
-    ) -> "subprocess.Popen[bytes]":
+    ) -> subprocess.Popen[bytes]:
         die_with_parent, account = pdeathsig.die_with_parent(self.QUIT), self._account
 
         def before_exec() -> None:
@@ -163,13 +163,13 @@ class Wrapper(ABC):
                 preexec_fn=before_exec,
             )
 
-    def _wait(self, process: "subprocess.Popen[bytes]", is_server: bool = False) -> None:
+    def _wait(self, process: subprocess.Popen[bytes], is_server: bool = False) -> None:
         """Wait for a program to end. If it fails, end all child processes and exit the wrapper."""
         if self._status(process, is_server):
             end_descendants()
             sys.exit(1)
 
-    def _status(self, process: "subprocess.Popen[bytes]", is_server: bool = False) -> int:
+    def _status(self, process: subprocess.Popen[bytes], is_server: bool = False) -> int:
         """Handle the supervisor's signals until the program ends, and return its exit status."""
         while process.poll() is None:
             number = signal.sigwait(_SIGNALS)

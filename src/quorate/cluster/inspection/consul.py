@@ -131,7 +131,7 @@ class ConsulInspector:
         found = None if optional and response.missing else require_registry(response).json()
         try:
             return parse(found)
-        except (LookupError, TypeError, ValueError, AttributeError):
+        except LookupError, TypeError, ValueError, AttributeError:
             raise RemoteProtocolError(f"GET {path}: the response does not have the form of Consul's API") from None
 
 

@@ -27,7 +27,7 @@ def admin_login(credentials: Mapping[str, str]) -> dict[str, str]:
 
 
 @contextmanager
-def session(address: str, login: Mapping[str, str], timeout_s: float) -> Iterator["Cursor"]:
+def session(address: str, login: Mapping[str, str], timeout_s: float) -> Iterator[Cursor]:
     """Yield a cursor in autocommit mode. Raises InspectionError if the login or a statement fails."""
     with extras.importing("mysql", "A session in MySQL"):
         import pymysql

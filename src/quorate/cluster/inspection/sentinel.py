@@ -100,7 +100,9 @@ class SentinelInspector:
         _, found = await self._call(
             *[("SENTINEL", what, one.name) for one in masters for what in ("REPLICAS", "SENTINELS")]
         )
-        return list(map(_derived_health, masters, map(_instances, found[::2]), map(_instances, found[1::2])))
+        return list(
+            map(_derived_health, masters, map(_instances, found[::2]), map(_instances, found[1::2]), strict=False)
+        )
 
     async def locate(self, name: str) -> tuple[int, str]:
         """Query all sentinels. Return the highest configuration epoch of a master, and its address in that epoch."""

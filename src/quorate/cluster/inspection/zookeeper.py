@@ -224,7 +224,7 @@ class ZooKeeperClient:
         async def below(parent: str) -> list[str]:
             try:
                 return [f"{parent.rstrip('/')}/{name}" for name in await self.children(parent)]
-            except (NotFoundError, AccessDeniedError):
+            except NotFoundError, AccessDeniedError:
                 if parent == path:
                     raise
                 return []
@@ -239,7 +239,7 @@ class ZooKeeperClient:
                 raise InspectionError(f"znode {path} has more than {limit} descendants")
         return sorted(found[1:], key=lambda each: each.split("/"))
 
-    async def watch(self, path: str, *, recursive: bool = False) -> AsyncGenerator[ZnodeChange, None]:
+    async def watch(self, path: str, *, recursive: bool = False) -> AsyncGenerator[ZnodeChange]:
         """Yield a znode, which need not exist, and then its changes. ``recursive`` includes its descendants.
 
         Events carry no data, so each znode is read after its event, and quick changes may appear as one. After a lost
@@ -348,7 +348,7 @@ class ZooKeeperClient:
         """Whether this client uses TLS."""
         return self._tls is not None
 
-    def at(self, hosts: str) -> "ZooKeeperClient":
+    def at(self, hosts: str) -> ZooKeeperClient:
         """Return a client of other servers, with this client's TLS context, credentials and timeout."""
         return ZooKeeperClient(hosts, tls=self._tls, credentials=self._credentials, timeout=self._timeout)
 

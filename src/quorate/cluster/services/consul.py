@@ -84,7 +84,7 @@ def _json_value(text: str) -> object:
     """Return the value of ``text`` if it is JSON, and otherwise ``text``."""
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 
@@ -111,7 +111,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
         found = _report(responses)
         role = "" if Health.of(found["health"]).problem else str(found["role"])
         return role, str(found["node"]), str(found.get("applied", "-")), str(found["build"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

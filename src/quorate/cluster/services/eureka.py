@@ -22,7 +22,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
         found = _report(responses)
         role = "" if Health.of(found["health"]).problem else str(found["role"])
         return role, str(found["instances"]), str(found["peers"]), str(found["build"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

@@ -101,7 +101,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
         found = json.loads(_status_text(responses))
         role = "" if Health.of(found["health"]).problem else "leader" if found["leading"] else "follower"
         return role, str(found["applied"]), str(found.get("build", "-"))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

@@ -153,7 +153,7 @@ def _data_version(folder: str) -> str:
     try:
         with open(os.path.join(folder, DATA, "PG_VERSION"), "rb") as file:
             return str(int(file.read(8)))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

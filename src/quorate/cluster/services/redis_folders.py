@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from glob import glob
 from pathlib import Path
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from quorate.errors import UsageError
 
@@ -27,8 +27,6 @@ _RDB_HEADER_BYTES, _RDB_CHECKSUM_BYTES = 9, 8
 _RDB_AUX, _RDB_END = b"\xfa", b"\xff"
 _RDB_INTEGER_BYTES = {0xC0: 1, 0xC1: 2, 0xC2: 4}
 _HEAD_BYTES = 4096
-
-_Server = TypeVar("_Server")
 
 
 class Storage(NamedTuple):
@@ -72,17 +70,17 @@ class Storage(NamedTuple):
         return False
 
 
-class Group(NamedTuple, Generic[_Server]):
+class Group[Server](NamedTuple):
     """A master and its replicas."""
 
-    servers: Mapping[_Server, Storage]
+    servers: Mapping[Server, Storage]
     """The storage of each server. In a new group, the first server is the master."""
-    at: Callable[[str, int], _Server | None]
+    at: Callable[[str, int], Server | None]
     """Takes a host and a port from a saved configuration file, and returns the matching server."""
-    saved: _Server | None
+    saved: Server | None
     """The master with the highest epoch in the sentinels' files."""
 
-    def elected(self) -> _Server:
+    def elected(self) -> Server:
         """Return the server that starts as the master: the last master, or else the only server with data.
 
         Raises:
@@ -108,7 +106,7 @@ class Group(NamedTuple, Generic[_Server]):
             for storage in self.servers.values():
                 storage.check_format()
 
-    def prepare(self, server: _Server, configure: Callable[[], object]) -> str:
+    def prepare(self, server: Server, configure: Callable[[], object]) -> str:
         """Return the reason why a server must not start yet, or "" if it may start.
 
         This calls ``configure`` if the server needs a new configuration file that names the ``elected`` master.
@@ -122,10 +120,10 @@ class Group(NamedTuple, Generic[_Server]):
             configure()
         return ""
 
-    def with_data(self) -> list[_Server]:
+    def with_data(self) -> list[Server]:
         return [server for server, storage in self.servers.items() if storage.has_data()]
 
-    def followed(self, *, rewritten: bool = False) -> dict[_Server, _Server | None]:
+    def followed(self, *, rewritten: bool = False) -> dict[Server, Server | None]:
         """Return the master that each server follows according to its configuration file. A master follows itself.
 
         With ``rewritten``, only the files that a failover has rewritten are considered.
@@ -139,11 +137,11 @@ class Group(NamedTuple, Generic[_Server]):
                     found[server] = self.at(line[1], int(line[2])) if line else server
         return found
 
-    def _is_emptied(self, server: _Server) -> bool:
+    def _is_emptied(self, server: Server) -> bool:
         """Return whether a server has no data, although it is set up to keep it."""
         return bool(self.servers[server].patterns()) and not self.servers[server].has_data()
 
-    def _last_master(self) -> _Server | None:
+    def _last_master(self) -> Server | None:
         """Return the last master, or None if the files do not identify it."""
         saved, rewritten = self.saved, self.followed(rewritten=True)
         if saved is None:

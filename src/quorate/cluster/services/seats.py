@@ -109,7 +109,7 @@ def recorded(folders: Iterable[str]) -> dict[str, Seat]:
             record = json.loads(file.read_bytes())
             formats.check_object(str(file), record)
             found[folder] = Seat(str(record["id"]), frozenset(map(str, record["voters"])), str(record["role"]))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise UsageError(f"{file} cannot be read, so the cluster of its data is unknown: {error}") from None

@@ -215,7 +215,7 @@ def is_complete(response: bytes) -> bool:
     return bool(separator) and (not head[1:].isdigit() or len(rest) >= int(head[1:]) + 2)
 
 
-def _replies(response: bytes) -> "list[Value]":
+def _replies(response: bytes) -> list[Value]:
     from quorate.servers.sentinel.protocol.resp import ProtocolError, ReplyParser
 
     try:
@@ -228,7 +228,7 @@ def _has_both_replies(response: bytes) -> bool:
     return response.startswith(b"-") or len(_replies(response)) > 1
 
 
-def _health(response: bytes) -> "list[MasterHealth]":
+def _health(response: bytes) -> list[MasterHealth]:
     """Return the entries of SENTINEL HEALTH, which is the last reply. A redis-sentinel has none."""
     from quorate.servers.sentinel.protocol.master_health import parse_health
 

@@ -123,7 +123,7 @@ class StatusProbe(NamedTuple):
     """Returns whether the bytes are a complete response. The end of the connection always completes it."""
     default_port: int
     """The default port of servers that understand the request."""
-    tls: "ssl.SSLContext | None" = None
+    tls: ssl.SSLContext | None = None
     """The context for a port that requires TLS. Only ``status_tls.TlsProber`` can send such a probe."""
 
 

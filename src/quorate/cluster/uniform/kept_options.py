@@ -62,7 +62,7 @@ class KeptOptions:
             raise UsageError(f"{self.path}: {error}") from None
         except OSError as error:
             raise UsageError(f"{self.path} cannot be read: {error.strerror}") from None
-        except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+        except ValueError, KeyError, TypeError, AttributeError, RecursionError:
             raise UsageError(
                 f'{self.path} is damaged, expected JSON such as {{"set": {{"kv.history": "100"}}, "security": {{}}}}'
             ) from None

@@ -10,7 +10,7 @@ the size of one socket read bounds how many are handled at once.
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.common.environment import Connection, Environment
 from quorate.common.time_units import MILLISECOND
@@ -21,10 +21,8 @@ _SLICE_INTERVAL: Final = MILLISECOND
 _STEP_ITEMS: Final = 500
 _LARGE_READ: Final = 128 << 10
 
-Item = TypeVar("Item")
 
-
-def in_steps(
+def in_steps[Item](
     env: Environment, items: Sequence[Item], work: Callable[[Item], None], step: int = _STEP_ITEMS, start: int = 0
 ) -> None:
     """Call ``work`` for each item, handling ``step`` items per event loop iteration. The first batch runs now."""

@@ -9,7 +9,7 @@ import hashlib
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from functools import partial
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from quorate.clients.kv.errors import ConflictError
 from quorate.clients.kv.records import Item
@@ -24,8 +24,6 @@ from quorate.console.sources import Sources, require
 from quorate.console.views import Context
 from quorate.errors import UsageError
 from quorate.servers.zookeeper.protocol.paths import parent_path
-
-_Entry = TypeVar("_Entry")
 
 _VALUE_MAX: Final = 1 << 20
 """The size of the largest value that a form may hold. Its encoding must fit into a request's body."""
@@ -67,7 +65,7 @@ class Stored(NamedTuple):
         return f"{self.revision}-{hashlib.sha256(self.value).hexdigest()}"
 
 
-class _Editor(ABC, Generic[_Entry]):
+class _Editor[Entry](ABC):
     """The forms of one service. The URL's parameter ``name`` is the key or the path."""
 
     noun = translatable("key")
@@ -76,15 +74,15 @@ class _Editor(ABC, Generic[_Entry]):
     """Whether ``write`` may conflict with its own first attempt, whose response was lost."""
 
     @abstractmethod
-    async def read(self, sources: Sources, name: str) -> _Entry | None:
+    async def read(self, sources: Sources, name: str) -> Entry | None:
         """Return the latest entry, or None if there is none."""
 
     @abstractmethod
-    async def write(self, sources: Sources, name: str, value: bytes | None, old: _Entry | None) -> bool:
+    async def write(self, sources: Sources, name: str, value: bytes | None, old: Entry | None) -> bool:
         """Replace ``old``, or return False if it has changed. A ``value`` of None deletes it."""
 
     @abstractmethod
-    def stored(self, entry: _Entry) -> Stored: ...
+    def stored(self, entry: Entry) -> Stored: ...
 
     @abstractmethod
     def view(self, name: str, done: str | None = None) -> str:
@@ -255,7 +253,7 @@ class _ZnodeEditor(_Editor[Znode]):
                 await client.delete(name, version=old.stat.version)
             else:
                 await client.set(name, None if old.is_null and not value else value, version=old.stat.version)
-        except (AlreadyExistsError, NotFoundError, VersionMismatchError):
+        except AlreadyExistsError, NotFoundError, VersionMismatchError:
             return False
         # Sync the session that reads the next page, because its server may not have this write yet.
         with suppress(InspectionError):

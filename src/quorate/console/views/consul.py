@@ -57,7 +57,7 @@ async def services(sources: Sources, query: Query) -> Context:
     rows: list[ServiceRow] = []
     for at in range(0, len(page.rows), _AT_ONCE):
         names = page.rows[at : at + _AT_ONCE]
-        rows += map(_row, names, await asyncio.gather(*map(catalog.instances, names)))
+        rows += map(_row, names, await asyncio.gather(*map(catalog.instances, names)), strict=False)
     return {"page": page, "services": rows}
 
 

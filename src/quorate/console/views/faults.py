@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import pairwise
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
@@ -28,8 +28,6 @@ from quorate.console.writer import Writer
 from quorate.console.writer_targets import TARGETS, Target
 from quorate.errors import UsageError
 from quorate.faults import ACTIONS, FIELDS, SERVICES, protocols
-
-Result = TypeVar("Result")
 
 _FAULTS: Final = ("kill", "start", "pause", "resume", "cut", "heal", "add_rule", "remove_rules")
 _WINDOW: Final = 1 * MINUTE
@@ -52,7 +50,7 @@ class RoleSpan(NamedTuple):
     width: float
 
 
-async def supervised(sources: Sources, use: Callable[[ControlClient], Result]) -> Result:
+async def supervised[Result](sources: Sources, use: Callable[[ControlClient], Result]) -> Result:
     """Call ``use`` with the supervisor's client. Raises ClusterError, or NotFoundError if there is no supervisor."""
 
     def request() -> Result:

@@ -96,7 +96,7 @@ def _environment() -> dict[str, str]:
     return {key: value for key, value in os.environ.items() if key != console_launcher.TOKEN}
 
 
-def _start(name: str, output: int, errors: int) -> "subprocess.Popen[bytes]":
+def _start(name: str, output: int, errors: int) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         launcher.quorate("demo", name, "--json"),
         stdin=subprocess.DEVNULL,

@@ -60,7 +60,7 @@ async def _rows(client: ZooKeeperClient, parent: str, names: list[str]) -> list[
         path = f"{parent.rstrip('/')}/{name}"
         try:
             stat = await client.stat(path)
-        except (AccessDeniedError, NotFoundError):
+        except AccessDeniedError, NotFoundError:
             stat = None
         return {"name": name, "path": path, "stat": stat}
 

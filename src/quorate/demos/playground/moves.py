@@ -38,7 +38,7 @@ class Move(NamedTuple):
         return self.verb + "".join(map(str, self.nodes))
 
     @staticmethod
-    def parse(text: str) -> "Move":
+    def parse(text: str) -> Move:
         """Return the move that ``str`` has written. Raises UsageError."""
         if not (found := _MOVE.fullmatch(text)):
             raise UsageError(f"{text[:20]!r} is not a move, expected a letter and the numbers of nodes, such as d12")

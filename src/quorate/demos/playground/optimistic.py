@@ -50,7 +50,7 @@ class _Row(NamedTuple):
     stock: int
     sold: int
 
-    def plus(self, change: "_Row") -> "_Row":
+    def plus(self, change: _Row) -> _Row:
         return _Row(self.stock + change.stock, self.sold + change.sold)
 
 

@@ -40,9 +40,9 @@ class Socket:
     """
 
     certificate = b""
-    other: "Socket"
+    other: Socket
 
-    def __init__(self, network: "Network", node: int, handler: Handler) -> None:
+    def __init__(self, network: Network, node: int, handler: Handler) -> None:
         self.node = node
         self.handler = handler
         self.local = address_of(node), PORT

@@ -29,7 +29,7 @@ class Session(BaseHandler):
     If ``execute`` sets ``text``, that reply is ``Described``.
     """
 
-    def __init__(self, execute: Callable[["Session", list[str]], Value]) -> None:
+    def __init__(self, execute: Callable[[Session, list[str]], Value]) -> None:
         self.is_subscribed = False
         self.text: Text | None = None
         self._execute = execute

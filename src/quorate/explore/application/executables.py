@@ -36,7 +36,7 @@ def ignores_preloaded_clock(pids: Collection[int]) -> bool:
                     continue
                 if _is_go(file) or (_is_static(file) and pid not in parents):
                     return True
-        except (OSError, struct.error):
+        except OSError, struct.error:
             continue
     return False
 

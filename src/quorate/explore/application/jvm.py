@@ -40,7 +40,7 @@ class UnpackedJar:
         self._has_writer = False
 
     @classmethod
-    def of(cls, command: str, project: Path, scratch: Path) -> "UnpackedJar | None":
+    def of(cls, command: str, project: Path, scratch: Path) -> UnpackedJar | None:
         """Unpack the Spring Boot jar that a command runs. Return None for any other command."""
         found = _COMMAND.match(command.strip())
         if not found or "@" in found["java"] or "$" in found["java"]:  # Its options are hidden in a file or a variable.

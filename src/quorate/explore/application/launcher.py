@@ -46,7 +46,7 @@ class Launcher:
         self._ports = (port for port in reserved_ports() if not unavailable_reason(port, HOST))
         self._library: ClockLibrary | None = None
 
-    def __enter__(self) -> "Launcher":
+    def __enter__(self) -> Launcher:
         self._cleanup = ExitStack()
         folder = tempfile.TemporaryDirectory(prefix="quorate-explore-", dir=syscalls.socket_folder_parent())
         self._folder = Path(self._cleanup.enter_context(folder))

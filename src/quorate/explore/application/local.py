@@ -213,7 +213,7 @@ class _LocalCommand(Command):
         environment: Mapping[str, str],
         folder: Path,
         network: Network,
-        running: list["_LocalCommand"],
+        running: list[_LocalCommand],
         proxy: ReverseProxy | None,
     ) -> None:
         super().__init__(text, environment, folder, network)

@@ -182,7 +182,7 @@ class _Reader(Rewriter):
 
 class _Relay(Forwarder):
     def __init__(
-        self, connect: Callable[[Handler], None], reader: _Reader, on_closed: Callable[["_Relay"], None]
+        self, connect: Callable[[Handler], None], reader: _Reader, on_closed: Callable[[_Relay], None]
     ) -> None:
         super().__init__([connect], reader)
         self.reader = reader

@@ -81,7 +81,7 @@ class Sleep(NamedTuple):
 class Call:
     """A request of a process, on its way to a server and back."""
 
-    tap: "Tap"
+    tap: Tap
     request: Request
     point: Point
     footprint: Footprint
@@ -146,7 +146,7 @@ class Trace:
     """Whether any task has had a step outside a request."""
     deaths: Counter[str] = field(default_factory=Counter)
     labels: RequestLabels = field(default_factory=RequestLabels)
-    locators: Mapping["Tap", Locate] = field(default_factory=dict)
+    locators: Mapping[Tap, Locate] = field(default_factory=dict)
     """For the copies whose statements get source lines in this run, the function that finds them."""
     on_request: Callable[[Call, Exchange], Fault | None] | None = None
     on_response: Callable[[Call, Exchange], Fault | None] | None = None

@@ -41,7 +41,7 @@ class WebRequest(NamedTuple):
         """Return the value of a header, whose name is given in lower case. It is empty if the header is absent."""
         return next((value for found, value in self.headers if found.lower() == name), b"")
 
-    def for_replay(self, ports: Mapping[int, int]) -> "WebRequest":
+    def for_replay(self, ports: Mapping[int, int]) -> WebRequest:
         """Return a copy with another runner's ports. It asks for an uncompressed response, which can be compared."""
         headers = [(name, relocate(value, ports)) for name, value in self.headers if name.lower() != b"accept-encoding"]
         return self._replace(target=relocate(self.target, ports), headers=headers, body=relocate(self.body, ports))

@@ -27,7 +27,7 @@ class Later(NamedTuple):
     """The factor by which the clocks of the new processes run faster."""
     wait: float = 0.0
     """The seconds that the new processes may sleep before they begin to work."""
-    until: frozenset["Point"] = frozenset()
+    until: frozenset[Point] = frozenset()
     """The effects to wait for. Once all of them have occurred, the wait ends early."""
     is_punctual: bool = False
     """Whether the clock runs up to the stored time that is about ``seconds`` away, instead of jumping past it."""
@@ -61,7 +61,7 @@ class Point(NamedTuple):
     """The keywords and identifiers in the SQL statement. They distinguish different queries on the same table."""
 
     @classmethod
-    def of(cls, app: str, service: str, request: Request) -> "Point":
+    def of(cls, app: str, service: str, request: Request) -> Point:
         resources = []
         for selector, values in request.names.items():
             if values and selector not in _INCIDENTAL_SELECTORS:

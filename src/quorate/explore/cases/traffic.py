@@ -63,7 +63,7 @@ class _Replayed(NamedTuple):
     """The tables and keys whose entries it updates, and the tables whose rows it deletes."""
 
     @classmethod
-    def of(cls, kind: RequestKind, alone: Alone) -> "_Replayed":
+    def of(cls, kind: RequestKind, alone: Alone) -> _Replayed:
         changes = changes_between(alone.oracle.noise, *alone.second)
         deleted = [change.entry for change in changes if change.kind is ChangeKind.MISSING]
         tables = {entry.resource for entry in deleted if entry.kind is EntryKind.ROW}
@@ -77,7 +77,7 @@ class _Replayed(NamedTuple):
     def has_written(self) -> bool:
         return bool(effects_of(self.workload.steps) or self.workload.irregular)
 
-    def includes(self, other: "_Replayed") -> bool:
+    def includes(self, other: _Replayed) -> bool:
         """Return whether this kind's races against other kinds probably cover those of ``other``.
 
         That is so if both have the same route, this kind sends all statements of ``other``, and ``other`` updates no
@@ -87,14 +87,14 @@ class _Replayed(NamedTuple):
         has_all = all(step.point in points or step.point.operation == "COMMIT" for step in other.workload.steps)
         return has_all and not other.kind.updated and route_of(self.kind.name) == route_of(other.kind.name)
 
-    def tables_to_meet_in(self, other: "_Replayed") -> Set[str]:
+    def tables_to_meet_in(self, other: _Replayed) -> Set[str]:
         """Return the tables that both alter, or else those of a write skew, in which each reads the other's write."""
         both = self.altered & other.altered
         own, others = self._writes_read_by(other), other._writes_read_by(self)
         is_altered = any(is_named(table, own | others) for table in self.altered | other.altered)
         return both or (own | others if own and others and is_altered else set())
 
-    def _writes_read_by(self, other: "_Replayed") -> set[str]:
+    def _writes_read_by(self, other: _Replayed) -> set[str]:
         queries = [step for step in other.workload.steps if step.digest is not None and not step.footprint.writes]
         written = {name for _, name in self.workload.footprint.writes}
         return {name for step in queries for name in step.point.names} & written
@@ -388,7 +388,7 @@ class TrafficCases:
             await oracle.load(runner)
             runs = await runner.record(tuple(actions))
             statuses = earlier.status, later.status
-            if len(runs) < 2 or not all(map(partial(_works, must_write=True), runs, statuses)):
+            if len(runs) < 2 or not all(map(partial(_works, must_write=True), runs, statuses, strict=False)):
                 continue
             have_worked = True
             first, second = (run.workload._replace(schedule=run.workload.schedule[-1:]) for run in runs)

@@ -111,10 +111,10 @@ class Footprint:
         """Whether all touched data is known by name. This is False if a trigger, a function or a script is involved."""
         return all(name != EVERYTHING for _, name in self.reads | self.writes)
 
-    def shares_data_with(self, other: "Footprint") -> bool:
+    def shares_data_with(self, other: Footprint) -> bool:
         return _intersect(self.reads | self.writes, other.reads | other.writes)
 
-    def conflicts_with(self, other: "Footprint") -> bool:
+    def conflicts_with(self, other: Footprint) -> bool:
         """Return whether the order of the two can matter, because one writes what the other reads or writes."""
         writes_its_data = _intersect(self.writes, other.writes) or _intersect(self.writes, other.reads)
         return writes_its_data or _intersect(other.writes, self.reads)

@@ -2,12 +2,9 @@
 
 import asyncio
 from collections.abc import Coroutine, Iterable
-from typing import TypeVar
-
-Value = TypeVar("Value")
 
 
-async def together(coroutines: Iterable[Coroutine[None, None, Value]]) -> list[Value]:
+async def together[Value](coroutines: Iterable[Coroutine[None, None, Value]]) -> list[Value]:
     """Run coroutines at once. The first error cancels the others, and is raised once they have cleaned up."""
     try:
         async with asyncio.TaskGroup() as group:

@@ -159,7 +159,7 @@ class ExperimentOutcome:
         is_background = not any(event.request for event in events)
         return lines or ({self.point} if events and is_background else set())
 
-    def fits_code_of(self, other: "ExperimentOutcome") -> bool:
+    def fits_code_of(self, other: ExperimentOutcome) -> bool:
         """Return whether the faulty code is known, and is that of another outcome as far as it is known.
 
         A read gets no line if the search could not tell which thread has sent it. That is no evidence of other code.

@@ -77,13 +77,13 @@ class Access:
         """Whether this write has passed its own check, as in ``SET n = n - 1 WHERE n >= 1``, and so needs no read."""
         return self.has_changed and any(_GUARDED.search(text) for text, _ in self._parsed)
 
-    def can_see(self, write: "Access") -> bool:
+    def can_see(self, write: Access) -> bool:
         """Return whether a write may change the result of this read."""
         # The condition of a write does not limit the rows that its subquery reads.
         may_read_rows = self.service == write.service if self.writes else self._may_share_rows(write)
         return not self.reads.isdisjoint(write.writes) and may_read_rows
 
-    def names_row_of(self, write: "Access") -> bool:
+    def names_row_of(self, write: Access) -> bool:
         """Return whether this query names or has returned the row of a write, as opposed to only its table."""
         for table in self.reads & write.writes:
             for row in (self._conditions, *self._rows):
@@ -92,18 +92,18 @@ class Access:
                     return True
         return False
 
-    def has_missed_row_of(self, deletion: "Access") -> bool:
+    def has_missed_row_of(self, deletion: Access) -> bool:
         """Return whether this statement has asked for the values that identify a deleted row, and has found nothing."""
         has_asked = {*deletion._conditions.values()} <= {value for _, values in self._parsed for value in values}
         return self.is_sql and not self.has_changed and self.conflicts_with(deletion) and has_asked
 
-    def writes_same_data(self, other: "Access") -> bool:
+    def writes_same_data(self, other: Access) -> bool:
         return not self.writes.isdisjoint(other.writes) and self._may_share_rows(other)
 
-    def conflicts_with(self, other: "Access") -> bool:
+    def conflicts_with(self, other: Access) -> bool:
         return self.can_see(other) or other.can_see(self) or self.writes_same_data(other)
 
-    def _may_share_rows(self, other: "Access") -> bool:
+    def _may_share_rows(self, other: Access) -> bool:
         has_other_rows = any(other._conditions.get(name, value) != value for name, value in self._conditions.items())
         return self.service == other.service and not (has_other_rows and self.point.resources == other.point.resources)
 

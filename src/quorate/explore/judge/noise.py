@@ -172,7 +172,7 @@ class Noise:
         """The entries that a restart alone adds or removes, in resources whose other entries are still compared."""
         self._normal_forms = _normal_forms(tuple(ignore), ())
 
-    def blank(self) -> "Noise":
+    def blank(self) -> Noise:
         """Return an instance with the same settings that has learned nothing."""
         return Noise(self._ignore, self._bookkeeping)
 
@@ -286,7 +286,7 @@ class Noise:
         self._varying |= _differing_resources(self._grouped[key][0], self._grouped[key][-1])
         self._chosen_masks = None
 
-    def adopt(self, other: "Noise") -> None:
+    def adopt(self, other: Noise) -> None:
         """Add everything that another instance has learned, possibly from a different seed."""
         self.process_resources |= other.process_resources
         self.housekeeping |= other.housekeeping
@@ -302,7 +302,7 @@ class Noise:
             self._regroup()
         self._chosen_masks = None
 
-    def adopt_caches(self, other: "Noise") -> None:
+    def adopt_caches(self, other: Noise) -> None:
         self.caches |= other.caches
         self.guessed_caches |= other.guessed_caches
         self.cache_prefixes |= other.cache_prefixes
@@ -364,9 +364,7 @@ class Noise:
                     return mask
         return _Mask(None)
 
-    def learn_restart(
-        self, before: Sequence[DataEntry], after: Sequence[DataEntry], writes: Sequence["Writes"]
-    ) -> None:
+    def learn_restart(self, before: Sequence[DataEntry], after: Sequence[DataEntry], writes: Sequence[Writes]) -> None:
         """Learn to ignore the data that a restart of the idle apps changes.
 
         ``writes`` holds the changes that the actions make. That data is still compared.

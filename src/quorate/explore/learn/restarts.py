@@ -43,7 +43,7 @@ class _Statement(NamedTuple):
     tolerance: float
     """The seconds by which its delays may be wrong."""
 
-    def resembles(self, other: "_Statement") -> bool:
+    def resembles(self, other: _Statement) -> bool:
         if (self.point, self.text, len(self.delays)) != (other.point, other.text, len(other.delays)):
             return False
         tolerance = max(self.tolerance, other.tolerance)

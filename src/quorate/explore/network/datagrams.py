@@ -35,7 +35,7 @@ class Message(NamedTuple):
     is_batch: bool = False
 
     @classmethod
-    def of(cls, call: SystemCall, name: str) -> "Message":
+    def of(cls, call: SystemCall, name: str) -> Message:
         if name in ("sendto", "recvfrom"):
             _, buffer, size, flags, address, address_size = call.arguments
             return cls([(buffer, size)], address, address_size, flags)

@@ -32,7 +32,7 @@ class Gateway(ABC):
         """The logins that have not ended."""
 
     @abstractmethod
-    async def log_in(self, client: "Handover", server: "ServerLink") -> None:
+    async def log_in(self, client: Handover, server: ServerLink) -> None:
         """Connect ``server``, and relay the login. Raises OSError, ValueError, LookupError or QuorateError."""
 
 

@@ -26,7 +26,7 @@ class Names:
         """The names whose addresses the search cannot choose."""
 
     @classmethod
-    def of_machine(cls) -> "Names":
+    def of_machine(cls) -> Names:
         """Return the names for processes that read the machine's own /etc/hosts and /etc/resolv.conf."""
         names = cls()
         for address, *hosts in _lines("/etc/hosts"):

@@ -291,7 +291,7 @@ class Filter:
             result = self._handlers[call.number](call)
         except OSError as failure:
             error = failure.errno or errno.EPERM
-        except (struct.error, OverflowError):
+        except struct.error, OverflowError:
             error = errno.EINVAL
         except Exception:
             log.exception("quorate: system call %d could not be answered", call.number)

@@ -39,7 +39,7 @@ class EarlierFinding(NamedTuple):
     """The anomalies and the damaged resources that only the search's other findings had in the same routes."""
 
     @classmethod
-    def of(cls, finding: Finding, settings: str = "", findings: Sequence[Finding] = ()) -> "EarlierFinding":
+    def of(cls, finding: Finding, settings: str = "", findings: Sequence[Finding] = ()) -> EarlierFinding:
         outcome, own = finding.outcome, finding.outcomes
         wrong = [other for found in findings for other in found.outcomes]
         beside = [other for other in wrong if (set(other.routes), other.race) == (set(outcome.routes), outcome.race)]

@@ -7,7 +7,7 @@ safely shorten any text.
 
 import re
 from dataclasses import fields, is_dataclass, replace
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from quorate.explore.common.data import ActionResult, Change, DataEntry
 from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result
@@ -16,12 +16,11 @@ from quorate.explore.reports.events import Suspected
 from quorate.explore.secrets import Secrets, mask_credentials
 from quorate.explore.services import lua_scripts
 
-T = TypeVar("T")
 _LONG_OUTPUT_LINE: Final = re.compile(r"(\n    .{1000}).+")
 """A line of a process's output, as ``apps.with_output`` indents it."""
 
 
-def masked(value: T, secrets: Secrets) -> T:
+def masked[T](value: T, secrets: Secrets) -> T:
     """Return a copy of a result or an event with its secrets masked, and with the values of its steps decoded."""
     # The first pass only collects secrets, because a secret may appear before the field that identifies it as one.
     _Masker(secrets).copy(value)

@@ -77,7 +77,7 @@ def read(path: Path) -> RecordedTraffic:
             raise ValueError(found_format)
         kinds = [_kind(kind, contents) for kind in fields["kinds"]]
         return RecordedTraffic(**fields | {"kinds": kinds})
-    except (ValueError, TypeError, LookupError, AttributeError):
+    except ValueError, TypeError, LookupError, AttributeError:
         raise UsageError(f"{path}: expected a recording from this version of quorate explore") from None
     except ConfigError as error:
         raise UsageError(f"{path}: expected a recording from this version of quorate explore; {error.reason}") from None

@@ -160,7 +160,7 @@ class Replacements:
         route = request.target.decode().partition("?")[0]
         pairs = [(name, value, new.cookies.get(name, value)) for name, value in saved.cookies.items()]
         locations = [urlsplit(each.header("location")).path.split("/") for each in (saved, new)]
-        pairs += [("id", *segments) for segments in zip(*locations, strict=False)]
+        pairs += [("id", old, present) for old, present in zip(*locations, strict=False)]
         try:
             pairs += _matching_fields(json.loads(saved.text), json.loads(new.text))
         except ValueError:

@@ -133,7 +133,7 @@ class _Work(NamedTuple):
     """The tables and keys in which it changes more than bookkeeping."""
 
     @classmethod
-    def of(cls, analysis: _Analysis, ambient: Collection[Point], bookkeeping: set[Column]) -> "_Work":
+    def of(cls, analysis: _Analysis, ambient: Collection[Point], bookkeeping: set[Column]) -> _Work:
         changed = {column for column, is_real in analysis.changes.items() if is_real} - bookkeeping
         footprint = union(step.footprint for step in own_steps(analysis.recorded.steps, ambient))
         return cls(footprint, frozenset(_footprint_names(changed)))

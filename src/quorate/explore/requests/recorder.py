@@ -443,7 +443,7 @@ class Recorder:
         await releasing
         writer.write(parser.send(h11.EndOfMessage()))
 
-    async def _response_to(self, waiting: _Waiting) -> AsyncGenerator[h11.Response | h11.Data, None]:
+    async def _response_to(self, waiting: _Waiting) -> AsyncGenerator[h11.Response | h11.Data]:
         try:
             async for event in response_to(
                 waiting.request, self.application.wiring.endpoint_of(waiting.request.app, 0)

@@ -44,7 +44,7 @@ class ExperimentKind(ABC):
     injection: Injection = PAUSE
     at_response: bool = False
     """Whether the fault is injected after the server has executed the request."""
-    equivalent_kill: "ExperimentKind | None" = None
+    equivalent_kill: ExperimentKind | None = None
     """The kill that leaves the same data, if this fault makes the application stop writing."""
 
     is_race: ClassVar[bool] = False
@@ -61,25 +61,25 @@ class ExperimentKind(ABC):
 
     @classmethod
     @abstractmethod
-    def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator["Experiment"]:
+    def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
         """Yield the experiments for the steps of one workload. This must do no I/O."""
 
-    def shared_property(self, experiment: "Experiment") -> Hashable | None:
+    def shared_property(self, experiment: Experiment) -> Hashable | None:
         """Return the property of the application that the experiment tests, if others of this kind test it too.
 
         Once one of them has passed without a failed action, the others are skipped.
         """
         return None
 
-    async def prepare(self, experiment: "Experiment", run: Run) -> Target:
+    async def prepare(self, experiment: Experiment, run: Run) -> Target:
         """Act before the last task begins, and return the fault to inject into it."""
         return experiment.target
 
-    async def perform(self, experiment: "Experiment", run: Run) -> str | None:
+    async def perform(self, experiment: Experiment, run: Run) -> str | None:
         """Act once the fault is injected. If the run will prove nothing, return the reason."""
         return None
 
-    async def wait_for_consequences(self, experiment: "Experiment", run: Run, *, has_failed: bool) -> None:
+    async def wait_for_consequences(self, experiment: Experiment, run: Run, *, has_failed: bool) -> None:
         """Wait for the application's reaction after the actions have ended. ``has_failed`` says whether one failed."""
         await run.deployment.wait_until_idle(run.longest_sleep)
 

@@ -143,7 +143,7 @@ class LargeTable:
     @classmethod
     def of_scan(
         cls, scan: Scan, layout: str, is_volatile: Callable[[str], object] = _LOCAL_ADDRESS.search
-    ) -> "LargeTable":
+    ) -> LargeTable:
         """Return a table that has just been read. Volatile rows stay out of the baseline, and so count as changes.
 
         By default, these are the rows with a local port, which must be replaced when another runner restores them.

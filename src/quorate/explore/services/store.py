@@ -152,6 +152,6 @@ class SqlStore(Store):
     async def clear_decision_log(self) -> None:
         """Empty the tables of Quorate's two-phase commit, which ``restore`` leaves alone. No app may be running."""
 
-    async def other_databases(self) -> Mapping[str, "SqlStore"]:
+    async def other_databases(self) -> Mapping[str, SqlStore]:
         """Return a store for each database that needs its own connection. ``close`` closes these stores too."""
         return {}

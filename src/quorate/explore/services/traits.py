@@ -31,7 +31,7 @@ class SentRecord(NamedTuple):
     """The words in its key and in the fields of its value. Records about the same thing share one, such as an id."""
 
     @classmethod
-    def of(cls, topic: str, key: bytes | None, value: bytes | None) -> "SentRecord":
+    def of(cls, topic: str, key: bytes | None, value: bytes | None) -> SentRecord:
         texts = payloads.fields("", [part for part in (key, value) if part]).values()
         return cls(topic, key, frozenset(re.findall(r"[^\W_]+(?:-[^\W_]+)*", " ".join(texts))))
 

@@ -46,7 +46,7 @@ def node_stacks_of(pid: int, folder: Path, statement: Statement) -> list[Stack]:
     """Return the stacks of the calls that may have sent a statement, if the process is Node.js. Raises OSError."""
     try:
         answer = _ask(folder / f"{pid}.node", json.dumps(statement._asdict()).encode() + b"\n")
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         return []
     return [
         Stack(Thread(pid, pid), tuple(RawFrame(_node_module(file), file, line, name) for file, line, name in rows))

@@ -72,7 +72,7 @@ class _Step(NamedTuple):
     name: str
     is_array: bool
     meaning: str
-    within: "Sequence[_Step]"
+    within: Sequence[_Step]
 
 
 def _steps(fields: Sequence[Field], parent: str, meaning_of: Callable[[str, str], str]) -> list[_Step]:

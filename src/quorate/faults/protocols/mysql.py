@@ -63,7 +63,7 @@ _WRITERS_QUERY: Final = wire.query(
 _PARSE_ERROR: Final = 1064
 _LAST_PREPARED: Final = b"\xff" * 4
 """MariaDB's id for the statement that was prepared last."""
-_Reader = Generator[None, bytes, None]
+_Reader = Generator[None, bytes]
 
 
 @dataclass(slots=True)

@@ -122,7 +122,7 @@ class RedisRequest(Request):
     """Whether an empty reply means that it has changed nothing."""
     is_queued: bool = False
     """Whether it follows MULTI, so that the server executes it only at EXEC."""
-    queued: tuple["RedisRequest", ...] = ()
+    queued: tuple[RedisRequest, ...] = ()
     """For EXEC: the commands of its transaction."""
     script: bytes = b""
     """For EVAL and SCRIPT LOAD: the Lua source."""
@@ -228,7 +228,7 @@ def _has_effect(request: RedisRequest, reply: bytes) -> bool:
     if not request.write or reply.startswith(b"-"):
         return False
     if request.queued:
-        return any(map(_has_effect, request.queued, _items(reply)))
+        return any(map(_has_effect, request.queued, _items(reply), strict=False))
     return not (request.conditional and _EMPTY.fullmatch(reply))
 
 

@@ -30,11 +30,11 @@ def load(config: AgentConfig) -> bytes:
     try:
         with open(path, "rb") as file:
             key = decode_key(json.load(file)[0])
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return config.encrypt
     except OSError as error:
         raise UsageError(f"data_dir: {path}: {(error.strerror or '').lower()}") from None
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         raise UsageError(f"{path}: expected a JSON list of gossip keys; remove the file and set `encrypt`") from None
     if config.encrypt not in (b"", key):
         log.warning("`encrypt` is ignored, because %s has another key; remove that file to change the key", path)

@@ -36,7 +36,7 @@ class AgentTls:
         self.internal = env.secured(incoming, outgoing, allow_plaintext=not internal.verify_incoming)
         self.servers = env.secured(from_servers, outgoing, allow_plaintext=not internal.verify_incoming)
 
-    def _reloadable(self, make: "Callable[[AgentConfig], ssl.SSLContext]") -> "ReloadableContext":
+    def _reloadable(self, make: Callable[[AgentConfig], ssl.SSLContext]) -> ReloadableContext:
         self._contexts.append((ReloadableContext(partial(make, self._config)), make))
         return self._contexts[-1][0]
 

@@ -26,5 +26,5 @@ def read(path: str) -> FirstStart:
         found = json.loads(properties.read(path))
         users = [ScramUser(*each) for each in found["scram_users"]]
         return FirstStart(found["cluster_id"], users, [InitialTopic(*each) for each in found["topics"]])
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         raise ConfigError("expected a JSON object with cluster_id, scram_users and topics", path) from None

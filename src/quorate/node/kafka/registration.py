@@ -237,7 +237,7 @@ class Registration:
         try:
             owner = _Broker(**json.loads(content)) if content else self._own
             owner = _Broker(int(owner.id), str(owner.host), str(owner.listeners), str(owner.cluster))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise self._error(f"{self._root} has content that no broker has written: delete it") from None
         return owner, stat.version, None if lock.code else lock.value
 
@@ -256,7 +256,7 @@ class Registration:
         try:
             async with asyncio.timeout(self._settings.session_timeout_ms / 1000):
                 replies = await self._client.send_all(batch)
-        except (TimeoutError, QuorateError):
+        except TimeoutError, QuorateError:
             failure = self._client.last_failure
             # A server that has lost its data rejects a client that has seen a later zxid, so begin a new session.
             await self._client.close()

@@ -161,7 +161,7 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
     try:
         async with AsyncClient(address, credentials=credentials) as client, asyncio.timeout(_TIMEOUT / SECOND):
             reply = await client.send(requests.multi([requests.check("/")]))
-    except (NoServerError, TimeoutError):
+    except NoServerError, TimeoutError:
         message = f"no member serves at {address}; the folder of one that is stopped can be copied as it is"
         raise UsageError(message) from None
     if reply.code not in (Code.OK, Code.NO_AUTH):

@@ -125,6 +125,6 @@ class RecoveryDaemon:
         )
 
 
-def _seen(task: "asyncio.Task[None]") -> None:
+def _seen(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and task.exception() is not None:
         log.error("shutdown failed", exc_info=task.exception())

@@ -55,7 +55,7 @@ def from_message(message: Any) -> Event:
     """Convert a message of confluent-kafka."""
     try:
         message.headers()
-    except (SystemError, ValueError):
+    except SystemError, ValueError:
         # Drop unreadable headers. Otherwise this one record would stop the consumer again after each restart.
         log.warning("ignoring unreadable headers at %s/%s/%s", message.topic(), message.partition(), message.offset())
         message.set_headers([])

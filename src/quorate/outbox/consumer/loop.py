@@ -159,7 +159,7 @@ class _Loop:
         event = from_message(delivery.message)
         try:
             await self._process(event, delivery)
-        except (TypeError, UsageError):
+        except TypeError, UsageError:
             raise
         except Exception as error:
             culprit = "handler" if isinstance(error, HandlerError) else "database"
@@ -197,7 +197,7 @@ class _Loop:
         self._replay_error = ""
         try:
             await self._replays.step()
-        except (TypeError, UsageError):
+        except TypeError, UsageError:
             raise
         except Exception as error:
             self._replay_error = f"the database has failed: {describe(error)}"

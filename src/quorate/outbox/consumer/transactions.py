@@ -134,13 +134,14 @@ def _refuse(method: str, *_: object) -> NoReturn:
     raise UsageError(f"the handler has called {method}(), expected it to leave the transaction to the consumer")
 
 
-def _for_handler(connect: "partial[Any]", dialect: Dialect, is_async: bool) -> Callable[[], Any]:
+def _for_handler(connect: partial[Any], dialect: Dialect, is_async: bool) -> Callable[[], Any]:
     """Adapt the relay's ``connect`` arguments, so that the handler gets a connection with the usual defaults."""
     if dialect is POSTGRESQL:
         import psycopg
 
         driver = psycopg.AsyncConnection if is_async else psycopg.Connection
-        return partial(driver.connect, *connect.args, **connect.keywords | {"autocommit": False})
+        keywords: dict[str, Any] = connect.keywords | {"autocommit": False}
+        return partial(driver.connect, *connect.args, **keywords)
     if not is_async:
         return partial(connect, autocommit=False, use_unicode=True, client_flag=0, read_timeout=None)
     with importing("mysql", "AsyncConsumer"):

@@ -85,7 +85,7 @@ class Lane:
     def is_key(self) -> bool:
         return len(self.path) == 2
 
-    def child(self, name: str) -> "Lane":
+    def child(self, name: str) -> Lane:
         """Return the child lane for a topic or key, and create it if necessary.
 
         If this lane has keys in flight that belong to the new child, they move to the child.
@@ -97,7 +97,7 @@ class Lane:
             self.in_flight -= lane.in_flight
         return self.children[name]
 
-    def merge(self, child: "Lane") -> None:
+    def merge(self, child: Lane) -> None:
         """Take back the events of a child."""
         assert not child.in_flight
         assert not child.children

@@ -220,7 +220,7 @@ class FileDisk:
         finally:
             file_limits.reserve()
 
-    def file(self, path: str) -> "DiskFile":
+    def file(self, path: str) -> DiskFile:
         full = self._files.full(path)
         if self._closed:
             raise StorageError(f"{full}: the disk is closed")

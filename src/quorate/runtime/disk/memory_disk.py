@@ -21,7 +21,7 @@ class MemoryVolume:
         self._loop = loop
         self._trees: dict[str, _Tree] = {}
 
-    def open(self, root: str) -> "MemoryDisk":
+    def open(self, root: str) -> MemoryDisk:
         """Return a disk for the directory ``root``. This is an ``OpenDisk``."""
         return MemoryDisk(self._trees.setdefault(root, {"": None}), self._loop)
 

@@ -45,7 +45,7 @@ class SocketOptions(NamedTuple):
 
 
 class _Timer:
-    def __init__(self, environment: "AsyncioEnvironment", when: int, callback: Callable[[], None]) -> None:
+    def __init__(self, environment: AsyncioEnvironment, when: int, callback: Callable[[], None]) -> None:
         self._environment = environment
         self._when = when
         self._callback: Callable[[], None] | None = callback
@@ -125,7 +125,7 @@ class AsyncioEnvironment:
         self.socket_options = SocketOptions()
         """The options of the sockets that are opened from now on. ``secured`` copies them."""
 
-    def with_ordered_addresses(self) -> "AsyncioEnvironment":
+    def with_ordered_addresses(self) -> AsyncioEnvironment:
         """Return a copy that tries a name's addresses in the system's order, as Consul's health checks do."""
         other = self.secured(self._accepting, self._connecting)
         other._shuffles_addresses = False
@@ -133,11 +133,11 @@ class AsyncioEnvironment:
 
     def secured(
         self,
-        accepting: "ssl.SSLContext | None",
-        connecting: "ssl.SSLContext | None",
+        accepting: ssl.SSLContext | None,
+        connecting: ssl.SSLContext | None,
         allow_plaintext: bool = False,
-        check_client: "ClientCheck | None" = None,
-    ) -> "AsyncioEnvironment":
+        check_client: ClientCheck | None = None,
+    ) -> AsyncioEnvironment:
         """Return a copy of this environment whose connections use TLS.
 
         Args:
@@ -265,7 +265,7 @@ class AsyncioEnvironment:
 
         self._start(look_up())
 
-    def _start(self, work: "asyncio._CoroutineLike[None]") -> "asyncio.Task[None]":
+    def _start(self, work: asyncio._CoroutineLike[None]) -> asyncio.Task[None]:
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

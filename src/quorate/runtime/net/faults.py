@@ -82,7 +82,7 @@ class Faults:
                 with open(self._channel.recv(_PATH_MAX), "rb") as file:
                     message = file.read()
             # The last two errors occur after the parent has exited.
-            except (BlockingIOError, ConnectionResetError, FileNotFoundError):
+            except BlockingIOError, ConnectionResetError, FileNotFoundError:
                 return
             self._apply(message)
 
@@ -134,7 +134,7 @@ class Faults:
 class _Direction:
     """One direction of a connection: a queue of events that are released in order when the faults allow it."""
 
-    def __init__(self, gate: "_Proxy") -> None:
+    def __init__(self, gate: _Proxy) -> None:
         self._gate = gate
         self.waiting: deque[tuple[float, Callable[[], None], int]] = deque()
         self._timer: asyncio.TimerHandle | None = None

@@ -43,7 +43,7 @@ class StreamListener:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        start: "Callable[[asyncio._CoroutineLike[None]], asyncio.Task[None]]",
+        start: Callable[[asyncio._CoroutineLike[None]], asyncio.Task[None]],
         sockets: list[socket.socket],
         backlog: int,
         make: Callable[[], Stream],
@@ -76,7 +76,7 @@ class StreamListener:
         for _ in range(_ACCEPTS_PER_TURN):
             try:
                 sock, peer = listening.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 self._pause(listening, error)
@@ -119,7 +119,7 @@ class StreamListener:
             sock.close()
 
 
-def _clean_up(sock: socket.socket, stream: Stream, attaching: "asyncio.Task[None]") -> None:
+def _clean_up(sock: socket.socket, stream: Stream, attaching: asyncio.Task[None]) -> None:
     """Close a connection that the event loop has not taken over."""
     if attaching.cancelled() or attaching.exception() is not None:
         stream.abandon("closed while it was being accepted")

@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from quorate.common.address import is_address
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -27,8 +27,6 @@ THREADS_MAX: Final = 1024
 NAMES_MAX: Final = 10_000
 """The maximum number of cached names. The oldest is evicted first."""
 _NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
-
-Connected = TypeVar("Connected")
 
 
 class Resolved(NamedTuple):
@@ -114,7 +112,9 @@ async def resolve(host: str) -> Resolved:
     return await asyncio.wrap_future(_names.look_up(container.address_of(host)).result)
 
 
-async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]], *, shuffle: bool = True) -> Connected:
+async def connect[Connected](
+    host: str, attempt: Callable[[str], Awaitable[Connected]], *, shuffle: bool = True
+) -> Connected:
     """Call ``attempt`` with each IP address of ``host`` until one call succeeds, and return its result.
 
     If an attempt is cancelled, for example by the caller's timeout, later calls try that address last. Otherwise one

@@ -11,7 +11,7 @@ import errno
 import os
 import resource
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 RESERVED: Final = 32
 """The number of descriptors kept for files and member connections. At most a quarter of the limit is kept."""
@@ -21,7 +21,6 @@ _SPARE_DESCRIPTORS: Final = 8
 KEPT_FOR_WRITES: Final = _SPARE_DESCRIPTORS // 2
 """The part of the reserve that read handles may not take. A read can wait, but a failed write is permanent."""
 _held: list[int] = []
-Value = TypeVar("Value")
 
 
 def for_clients() -> int:
@@ -77,7 +76,7 @@ def release() -> None:
         os.close(_held.pop())
 
 
-def open_with_reserve(
+def open_with_reserve[Value](
     open_file: Callable[[], Value], give_up: Callable[[], bool] = lambda: False, keep: int = 0
 ) -> Value:
     """Return the result of ``open_file``, freeing a descriptor and retrying if none is left.

@@ -25,7 +25,7 @@ class Inherited(Protocol):
         """
 
 
-_registered: "weakref.WeakSet[Inherited]" = weakref.WeakSet()
+_registered: weakref.WeakSet[Inherited] = weakref.WeakSet()
 _left: list[object] = []
 """The parent's objects. They are kept alive, because their finalizers would affect the parent's connections and
 loops.

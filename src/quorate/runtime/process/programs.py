@@ -41,7 +41,7 @@ class Programs:
         with contextlib.suppress(RuntimeError):
             try:
                 process = subprocess.Popen(command, stdin=subprocess.DEVNULL)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 self._loop.call_soon_threadsafe(ended, 0, NOT_STARTED)
                 return
             self._loop.call_soon_threadsafe(started, process.pid)

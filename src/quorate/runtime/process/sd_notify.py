@@ -32,7 +32,7 @@ class ServiceManager:
     The variables that are meant only for this process are removed from ``environment``.
     """
 
-    def __init__(self, env: Environment, environment: "os._Environ[str]" = os.environ) -> None:
+    def __init__(self, env: Environment, environment: os._Environ[str] = os.environ) -> None:
         self._env = env
         self._address = environment.pop(SOCKET, "")
         if self._address.startswith("@"):

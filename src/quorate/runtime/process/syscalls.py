@@ -53,7 +53,7 @@ def _works(probe: Callable[[], object]) -> bool:
     """Return whether Python and the kernel support the call in ``probe``. EBADF shows that the kernel does."""
     try:
         probe()
-    except (AttributeError, NotImplementedError):
+    except AttributeError, NotImplementedError:
         return False
     except OSError as error:
         return error.errno == errno.EBADF
@@ -552,7 +552,7 @@ def socket_inode(local: tuple[str, int], remote: tuple[str, int]) -> int:
         with socket.socket(names["AF_NETLINK"], socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
             kernel.send(_DIAG_REQUEST.pack(_DIAG_REQUEST.size, _DIAG_BY_FAMILY, 1, family, 6, -1, identity))
             kind, remote_port, user, inode = _DIAG_RESPONSE.unpack_from(kernel.recv(4096, socket.MSG_DONTWAIT))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return 0
     # Without such a connection, the kernel describes a listener on the port, which has no remote port.
     return int(inode) if kind == _DIAG_BY_FAMILY and remote_port and os.geteuid() in (0, user) else 0
@@ -639,7 +639,7 @@ def kill_if(pid: int, condition: Callable[[], bool]) -> None:
     """
     try:
         descriptor = _os.pidfd_open(pid)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         descriptor = -1
     try:
         with contextlib.suppress(ProcessLookupError, PermissionError):

@@ -41,7 +41,7 @@ def host_environment() -> list[tuple[str, str]]:
     memory = _table("meminfo")
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # a container's user need not be in the password file
+    except KeyError, OSError:  # a container's user need not be in the password file
         user = str(os.getuid())
     return [
         ("host.name", socket.gethostname()),

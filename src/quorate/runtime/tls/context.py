@@ -153,7 +153,7 @@ class ReloadableContext(ssl.SSLContext):
     make: Callable[[], ssl.SSLContext]
     current: ssl.SSLContext
 
-    def __new__(cls, make: Callable[[], ssl.SSLContext]) -> "ReloadableContext":
+    def __new__(cls, make: Callable[[], ssl.SSLContext]) -> ReloadableContext:
         context = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
         context.make = make
         context.current = make()
@@ -172,7 +172,7 @@ class _Accepted(ssl.SSLObject):
     def do_handshake(self) -> None:
         try:
             super().do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             raise
         except ssl.SSLError as error:
             self.port.refused(describe_ssl_error(error))

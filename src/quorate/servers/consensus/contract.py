@@ -18,15 +18,13 @@ reports that write, so a driver cannot send it too early.
 """
 
 from collections import deque
-from typing import Final, Generic, TypeVar
-
-Message = TypeVar("Message")
+from typing import Final
 
 NEVER: Final = -1
 """A deadline that never expires."""
 
 
-class Outbox(Generic[Message]):
+class Outbox[Message]:
     """Outgoing messages, in order per channel. A message that depends on a write is held until the write is durable."""
 
     __slots__ = ("_durable", "_held", "_issued", "_ready")

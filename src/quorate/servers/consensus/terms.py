@@ -150,7 +150,7 @@ class TermHistory(NamedTuple):
         return b"".join([_END.pack(self.end), *[term.pack() for term in self.terms]])
 
     @staticmethod
-    def unpack(data: bytes) -> "TermHistory":
+    def unpack(data: bytes) -> TermHistory:
         """Decode a history. Raises RemoteProtocolError."""
         if len(data) < _END.size:
             raise RemoteProtocolError(f"a history of {len(data)} bytes, expected at least {_END.size}")
@@ -169,7 +169,7 @@ class TermHistory(NamedTuple):
             return True
         return position.entry <= self.end and differ(position.term, term_at(self.terms, position.entry).id)
 
-    def fork(self, other: "TermHistory") -> int:
+    def fork(self, other: TermHistory) -> int:
         """Return the first index from which the two logs can never be merged, or 0 if one may continue the other.
 
         They cannot if they have committed different entries, or if they have different terms of one epoch.

@@ -63,7 +63,7 @@ def parse_json(text: str) -> Block:
         value = json.loads(text, object_pairs_hook=tuple)
     except json.JSONDecodeError as error:
         raise ParseError(f"invalid JSON: {error.msg[0].lower()}{error.msg[1:]}", error.lineno) from None
-    except (RecursionError, ValueError):
+    except RecursionError, ValueError:
         raise ParseError("invalid JSON: it is nested too deeply, or a number is too long", 1) from None
     block = _with_lines(value, _key_lines(text), 1, 0)
     if not isinstance(block, Block):

@@ -312,7 +312,7 @@ def _own_key(id_: InstanceId) -> Key:
     return Key(id_[0].lower(), id_[1], "")
 
 
-def _discard(index: Index[Name], name: Name, key: Key) -> None:
+def _discard[Name](index: Index[Name], name: Name, key: Key) -> None:
     del index[name][key]
     if not index[name]:
         del index[name]

@@ -45,7 +45,7 @@ def decode_body(request: Request) -> dict[str, Any]:
     xml = XML in request.headers.get("content-type", "")
     try:
         found = parse(body) if xml else json_body.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise MalformedBodyError from None
     if not isinstance(found, dict):
         raise MalformedBodyError

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import Environment
 from quorate.common.net.http.message import Pending, Request, Response, error_response
@@ -73,7 +73,6 @@ class _Call(NamedTuple):
 
 
 Result = Response | Pending
-Value = TypeVar("Value")
 Endpoint = Callable[[_Call], Result]
 ForeignChange = Callable[[Key, Edit | None, Callable[[HTTPStatus], None]], None]
 """Edits an instance of another API, or removes it if the edit is None, and passes on the status of the response."""
@@ -281,7 +280,7 @@ def _matches(path: tuple[str, ...], parts: tuple[str, ...]) -> bool:
     return len(path) == len(parts) and all(name in ("*", part) for name, part in zip(path, parts, strict=True))
 
 
-def _pending(start: Callable[[Callable[[Value], None]], None], respond: Callable[[Value], Response]) -> Pending:
+def _pending[Value](start: Callable[[Callable[[Value], None]], None], respond: Callable[[Value], Response]) -> Pending:
     """Call ``start``, and build the response from its result with ``respond``."""
     pending = Pending()
 

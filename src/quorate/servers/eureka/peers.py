@@ -209,5 +209,5 @@ class _PeerNode:
     def _copy(self, app: str, fields: object) -> None:
         try:
             self._operations.register(app, fields, replicated=True)
-        except (InvalidInstanceError, MalformedBodyError):
+        except InvalidInstanceError, MalformedBodyError:
             log.warning("Eureka server %s has an invalid instance of %s", self._peer, app)

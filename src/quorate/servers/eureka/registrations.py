@@ -147,7 +147,7 @@ def number(value: object, default: int) -> int:
         return default
     try:
         found = int(value) if isinstance(value, str | int | float) else 0
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0
     return found if abs(found) < 1 << 63 else 0
 

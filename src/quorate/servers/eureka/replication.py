@@ -28,7 +28,7 @@ def apply_batch(operations: Operations, items: object, now: int) -> list[LeaseRe
     for fields in items:
         try:
             outcomes.append(_apply(operations, fields, now))
-        except (InvalidInstanceError, MalformedBodyError):
+        except InvalidInstanceError, MalformedBodyError:
             # Eureka reports success for a replicated registration that it rejects.
             outcomes.append(OK if fields["action"] == Action.REGISTER else _FAILED)
     return outcomes

@@ -236,7 +236,7 @@ def _overrides(arguments: Sequence[str], variables: Mapping[str, str]) -> Iterat
         try:
             # JSON allows tabs between its tokens, and YAML does not.
             (document,) = _yaml_documents(json.dumps(json.loads(text), ensure_ascii=False), _JSON)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ConfigError("expected a JSON object", _JSON) from None
         yield from (setting._replace(line=None) for setting in document.values())
     yield from _options(options, "--")

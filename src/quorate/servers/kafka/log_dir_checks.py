@@ -55,7 +55,7 @@ class Survey:
         StorageError: A controller cannot read ``metadata.log.dir``, or no log directory can be read.
     """
 
-    def __init__(self, disks: Callable[[str], Disk], config: "ServerConfig", unusable: Mapping[str, str]) -> None:
+    def __init__(self, disks: Callable[[str], Disk], config: ServerConfig, unusable: Mapping[str, str]) -> None:
         self._config = config
         self.identities: dict[str, MetaProperties] = {}
         self.unformatted: list[str] = []
@@ -169,7 +169,7 @@ class StorageDirectories:
         positions: See ``Survey``.
     """
 
-    def __init__(self, env: Environment, disks: Disks, config: "ServerConfig", unusable: Mapping[str, str]) -> None:
+    def __init__(self, env: Environment, disks: Disks, config: ServerConfig, unusable: Mapping[str, str]) -> None:
         opened = {path: disks(path) for path in config.directories}
         found = Survey(lambda path: opened.get(path) or disks(path), config, unusable)
         found.require_startable()
@@ -185,7 +185,7 @@ class StorageDirectories:
         self.metadata = folders[config.metadata_dir] if config.controller else None
 
 
-def _remedies(config: "ServerConfig", cluster_id: str, unformatted: Sequence[str]) -> str:
+def _remedies(config: ServerConfig, cluster_id: str, unformatted: Sequence[str]) -> str:
     command = config.format_command
     if cluster_id and config.is_only_voter and config.metadata_dir in unformatted:
         return f"Otherwise restore it from a backup, or {restore_advice(config)}."

@@ -85,7 +85,7 @@ class KafkaNode:
         self,
         env: Environment,
         disks: Disks,
-        config: "ServerConfig",
+        config: ServerConfig,
         failed: Callable[[str], None],
         ready: Callable[[], None] = lambda: None,
         transports: Transports | None = None,

@@ -50,7 +50,7 @@ class FormatPlan(NamedTuple):
 
 
 def format_node(
-    config: "ServerConfig",
+    config: ServerConfig,
     plan: FormatPlan,
     disks: Callable[[str], Disk],
     execute: Execute,
@@ -102,12 +102,12 @@ def write_identity(path: str, identity: MetaProperties, execute: Execute, now_ms
     execute(path, _write(PROPERTIES, pack_meta_properties(identity, now_ms)))
 
 
-def make_joiner(config: "ServerConfig", execute: Execute) -> None:
+def make_joiner(config: ServerConfig, execute: Execute) -> None:
     """Prevent a controller without a metadata log from creating a new cluster. Raises StorageError."""
     execute(f"{config.metadata_dir}/{member.FOLDER}", [Write(JOINING, 0, []), Sync(JOINING), Sync("")])
 
 
-def _bootstrap(config: "ServerConfig", plan: FormatPlan, now_ms: int) -> bytes:
+def _bootstrap(config: ServerConfig, plan: FormatPlan, now_ms: int) -> bytes:
     image = MetadataImage(plan.cluster_id)
     replay(image, [("UserScramCredentialRecord", user) for user in plan.users], MetadataDelta())
     image.features = {name: level for name, (_, level) in SUPPORTED.items()}

@@ -29,7 +29,7 @@ def unsupported(name: str, reason: str) -> Callable[..., NoReturn]:
 
 
 def without_effect(name: str, reason: str = "there is no container") -> Callable[..., Any]:
-    def method(self: "Container", *_: object, **__: object) -> object:
+    def method(self: Container, *_: object, **__: object) -> object:
         self._warn(f"{name}()", reason)
         return self
 

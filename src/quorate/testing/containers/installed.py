@@ -184,7 +184,7 @@ class RedisContainer(InstalledContainer):
         command = self._command or ["redis-server"]
         return {"ports": [f"{port}:{port}"], "command": [*command, "--port", str(port)]}
 
-    def get_client(self, **kwargs: Any) -> "Redis":
+    def get_client(self, **kwargs: Any) -> Redis:
         """Return a client of redis-py, which also gets these arguments."""
         from redis import Redis
 

@@ -155,7 +155,7 @@ class KafkaConnection:
             raise self.broken(error) from error
         return request
 
-    def _send_rest(self, rest: memoryview, request: "_Request") -> "_Request":
+    def _send_rest(self, rest: memoryview, request: _Request) -> _Request:
         with self._sending:
             try:
                 self._socket.settimeout(SEND_TIMEOUT / SECOND)

@@ -89,7 +89,7 @@ class _Task(Task):
 async def _call_in_thread(function: Callable[[], Any], interrupt: Callable[[], None] | None, until: float) -> Any:
     try:
         return await _wait_for(asyncio.to_thread(function), until)
-    except (StepTimeoutError, asyncio.CancelledError):
+    except StepTimeoutError, asyncio.CancelledError:
         if interrupt is not None:
             interrupt()
         raise
@@ -124,7 +124,7 @@ async def _wait_for(awaitable: Any, until: float) -> Any:
     return task.result()
 
 
-def discard_result(task: "asyncio.Future[Any]") -> None:
+def discard_result(task: asyncio.Future[Any]) -> None:
     """Retrieve a task's exception, so that asyncio does not log it."""
     if not task.cancelled():
         task.exception()

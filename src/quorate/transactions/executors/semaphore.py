@@ -100,7 +100,7 @@ class Slots(Semaphore):
         self.server = server
 
 
-def wait_for(point: str, future: "Future[Value]") -> Flow[Value]:
+def wait_for(point: str, future: Future[Value]) -> Flow[Value]:
     """Return the result of a thread's future, without using one of the executor's threads to wait for it."""
     with Signal.on(future) as waiter:
         yield from call(point, lambda: waiter)
@@ -118,7 +118,7 @@ class Signal:
         self._listener: Callable[[Done[None]], None] | None = None
 
     @classmethod
-    def on(cls, future: "Future[Any]") -> Self:
+    def on(cls, future: Future[Any]) -> Self:
         """Return a wait for the end of a thread's future."""
         waiter = cls(1)
 

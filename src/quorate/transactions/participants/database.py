@@ -5,7 +5,7 @@ Each branch keeps its session until it ends. Queries that belong to no branch us
 
 from abc import abstractmethod
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
@@ -17,7 +17,6 @@ from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import RUNNING, Flow
 from quorate.transactions.protocol.participant import Branch, MarkedParticipant
 
-AnyBranch = TypeVar("AnyBranch", bound="ActiveBranch")
 LOCK_TIMEOUT = 2 * SECOND
 """The time for which a statement on Quorate's own tables waits for a lock."""
 OVERTAKEN = "its time was up, and the decision log no longer accepts its commit"
@@ -92,7 +91,7 @@ class FrameworkSettings(Protocol):
         """True while a test runner has replaced the database."""
 
 
-class DatabaseParticipant(MarkedParticipant, Generic[AnyBranch]):
+class DatabaseParticipant[AnyBranch: "ActiveBranch"](MarkedParticipant):
     """A SQL database as a participant.
 
     Args:

@@ -262,7 +262,7 @@ class Kv(Participant):
 
     # ---- The work of a transaction
 
-    def begin(self, branch: Branch) -> "AsyncKv | SyncKv":
+    def begin(self, branch: Branch) -> AsyncKv | SyncKv:
         """Return the object through which the application reads and writes."""
         keys = SyncKv(self.client) if isinstance(self.client, Client) else AsyncKv(self.client)
         self._branches[branch.gtid.text] = _BranchState(keys.write_set)

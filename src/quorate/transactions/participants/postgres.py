@@ -564,7 +564,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 # The application has a statement in flight.
                 begun.session.disconnect()
                 stray = self.stray_end(branch)
-            except (ConnectionBrokenError, SqlError):
+            except ConnectionBrokenError, SqlError:
                 # Closing the session rolls back its transaction, unless that was prepared.
                 self._drop(branch)
             else:

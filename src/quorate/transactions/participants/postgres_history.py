@@ -43,7 +43,7 @@ class WalPosition(NamedTuple):
     system: str
 
     @classmethod
-    def parse(cls, text: str) -> "WalPosition":
+    def parse(cls, text: str) -> WalPosition:
         started, timeline, lsn, system = text.split(":")
         return cls(started, timeline, _lsn(lsn), system)
 

@@ -37,7 +37,7 @@ _SERVER_INFO = (
 _YES = (True, "t")
 
 
-_slots: "weakref.WeakValueDictionary[str, Slots]" = weakref.WeakValueDictionary()
+_slots: weakref.WeakValueDictionary[str, Slots] = weakref.WeakValueDictionary()
 """The slots for prepared transactions. They are kept per server, because all databases of a server share them."""
 
 

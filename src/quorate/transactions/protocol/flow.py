@@ -15,7 +15,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Sequence
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, Generic, TypeVar, TypeVarTuple
+from typing import Any, Final, TypeVar, TypeVarTuple
 
 Value = TypeVar("Value")
 Arguments = TypeVarTuple("Arguments")
@@ -28,7 +28,7 @@ class MethodPoint(str):
     """The name of a step that calls a participant or a log. The method's own requests may have the same text."""
 
 
-class Done(Generic[Value]):
+class Done[Value]:
     """The result of a flow that returned ``value``."""
 
     def __init__(self, value: Value) -> None:
@@ -50,7 +50,7 @@ class Task(ABC):
         observer: The observer of the steps that ``invoke`` starts, or None.
     """
 
-    def __init__(self, parent: "Task | None") -> None:
+    def __init__(self, parent: Task | None) -> None:
         self.until: float = math.inf if parent is None else parent.until
         self.observer: Observer | None = None if parent is None else parent.observer
 
@@ -89,12 +89,16 @@ class Task(ABC):
 RUNNING: Final[ContextVar[Task]] = ContextVar("quorate_task")
 
 
-def call(point: str, function: Callable[[*Arguments], Any], *arguments: *Arguments, blocks: bool = False) -> Flow[Any]:
+def call[*Arguments](
+    point: str, function: Callable[[*Arguments], Any], *arguments: *Arguments, blocks: bool = False
+) -> Flow[Any]:
     """Call a function, wait for it if necessary, and return its result or raise its error. See ``Task.call``."""
     return (yield from RUNNING.get().call(point, partial(function, *arguments), blocks))
 
 
-def invoke(point: str, owner: object, method: Callable[[*Arguments], Any], *arguments: *Arguments) -> Flow[Any]:
+def invoke[*Arguments](
+    point: str, owner: object, method: Callable[[*Arguments], Any], *arguments: *Arguments
+) -> Flow[Any]:
     """Call a method of a participant or a log, like ``call``. It may block if ``owner.blocks`` is true."""
     task = RUNNING.get()
     step = task.call(MethodPoint(point), partial(method, *arguments), getattr(owner, "blocks", False))
@@ -105,7 +109,7 @@ def invoke(point: str, owner: object, method: Callable[[*Arguments], Any], *argu
         task.observer = observer
 
 
-def observed(flow: Flow[Value], observer: Observer) -> Flow[Value]:
+def observed[Value](flow: Flow[Value], observer: Observer) -> Flow[Value]:
     """Run a flow, and pass each step that it starts with ``invoke`` through ``observer``, but no step inside those."""
     task = RUNNING.get()
     outer, task.observer = task.observer, observer
@@ -124,7 +128,7 @@ def sleep(seconds: float) -> Flow[None]:
     yield from RUNNING.get().sleep(seconds)
 
 
-def with_timeout(seconds: float, flow: Flow[Value]) -> Flow[Value]:
+def with_timeout[Value](seconds: float, flow: Flow[Value]) -> Flow[Value]:
     """Run a flow and return its result. A wait beyond ``seconds``, which may be 0 or less, raises StepTimeoutError."""
     task = RUNNING.get()
     outer = task.until
@@ -135,7 +139,7 @@ def with_timeout(seconds: float, flow: Flow[Value]) -> Flow[Value]:
         task.until = outer
 
 
-def attempt(flow: Flow[Value], seconds: float = math.inf) -> Flow[Done[Value] | Failed]:
+def attempt[Value](flow: Flow[Value], seconds: float = math.inf) -> Flow[Done[Value] | Failed]:
     """Run a flow for at most ``seconds``, like ``with_timeout``, but return its error instead of raising it."""
     try:
         return Done((yield from with_timeout(seconds, flow)))
@@ -150,7 +154,7 @@ def gather(flows: Sequence[Flow[Any]], seconds: float = math.inf) -> Flow[list[D
     return (yield from with_timeout(seconds, RUNNING.get().concurrently([attempt(flow) for flow in flows])))
 
 
-def gather_values(flows: Sequence[Flow[Value]]) -> Flow[list[Value]]:
+def gather_values[Value](flows: Sequence[Flow[Value]]) -> Flow[list[Value]]:
     """Run flows concurrently until all have ended. Return their values in order, or raise the first one's error."""
     values = []
     for result in (yield from gather(flows)):

@@ -28,7 +28,7 @@ class _Block(NamedTuple):
     followers: list[SessionTransaction]
 
 
-_blocks: "weakref.WeakKeyDictionary[SessionTransaction, _Block]" = weakref.WeakKeyDictionary()
+_blocks: weakref.WeakKeyDictionary[SessionTransaction, _Block] = weakref.WeakKeyDictionary()
 """The block of each nested transaction that has not committed."""
 _is_following = ContextVar("quorate_following", default=False)
 

@@ -30,8 +30,8 @@ from quorate.transactions.statements import owners
 KEY = ENLISTED
 """The key of an enlistment in a pool entry's ``info``, and of a scope in a Session's ``info``."""
 
-_by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.WeakKeyDictionary()
-_barred: "weakref.WeakKeyDictionary[Connection, Scope]" = weakref.WeakKeyDictionary()
+_by_connection: weakref.WeakKeyDictionary[Connection, Enlistment] = weakref.WeakKeyDictionary()
+_barred: weakref.WeakKeyDictionary[Connection, Scope] = weakref.WeakKeyDictionary()
 """The connections that have left their scope, or failed to join it. Their statements would run outside it."""
 
 

@@ -163,7 +163,7 @@ def test_unknown_xid_does_not_mean_finished(bank: Bank) -> None:
 def _alive(connection: Any) -> bool:
     try:
         connection.ping(reconnect=False)
-    except (pymysql.Error, OSError):
+    except pymysql.Error, OSError:
         return False
     return True
 

@@ -146,7 +146,7 @@ class Broker:
             found |= {"ssl_certfile": self.certfile, "ssl_keyfile": self.keyfile, "ssl_password": PASSWORD}
         return found
 
-    def transport(self, listener: str, most: int = 2, **changed: Any) -> "closing[PooledTransport]":
+    def transport(self, listener: str, most: int = 2, **changed: Any) -> closing[PooledTransport]:
         return closing(transport("events", most, **{**self.settings(listener), **changed}))
 
     def metadata(self, through: PooledTransport, listener: str, host: str = HOST) -> Flow[Message]:

@@ -32,7 +32,7 @@ class Doctor:
         self.decisions = decisions
         self.checkup = Checkup("")
 
-    def examine(self, participant: Any) -> "Doctor":
+    def examine(self, participant: Any) -> Doctor:
         with closing(Coordinator(self.decisions, [participant])) as coordinator:
             self.checkup = coordinator.doctor().checkups[0]
         return self

@@ -122,7 +122,7 @@ def run(flow: Any) -> Any:
     return BlockingExecutor().run(flow)
 
 
-def opened(server: XaServer, name: str = "stock", **changed: Any) -> "contextlib.closing[Any]":
+def opened(server: XaServer, name: str = "stock", **changed: Any) -> contextlib.closing[Any]:
     return contextlib.closing(server.participant(name, **{"ssl_disabled": True, **changed}))
 
 

@@ -128,7 +128,7 @@ def stop(process: int) -> None:
     def has_stopped() -> bool:
         try:
             states = [(thread / "stat").read_text().rpartition(")")[2].split()[0] for thread in threads.iterdir()]
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return False  # A thread has ended since the listing.
         return all(state in "Tt" for state in states)
 

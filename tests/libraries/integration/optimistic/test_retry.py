@@ -50,7 +50,7 @@ def mariadb(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MariaDB]:
         yield server
 
 
-def connect(server: MariaDB) -> "pymysql.Connection[pymysql.cursors.Cursor]":
+def connect(server: MariaDB) -> pymysql.Connection[pymysql.cursors.Cursor]:
     return pymysql.connect(host="127.0.0.1", port=server.port, user="tester", database="test", autocommit=False)
 
 

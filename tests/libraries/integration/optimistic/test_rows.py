@@ -454,11 +454,11 @@ def test_a_transaction_that_was_not_declared_is_refused_with_or_without_an_earli
 
 @clients("sqlite-core")
 def test_a_savepoint_or_a_transaction_that_is_always_open_declares_nothing(shop: Shop) -> None:
-    with closing(sqlite3.connect(str(shop.rival.url.database), autocommit=False)) as manual:
-        with shop.connection.begin_nested():
-            for connection in manual, shop.connection:
-                with pytest.raises(UsageError, match="not in a declared transaction"):
-                    optimistic.update(optimistic.Row(connection, "stock", {"id": 1}), sell)
+    manual = sqlite3.connect(str(shop.rival.url.database), autocommit=False)
+    with closing(manual), shop.connection.begin_nested():
+        for connection in manual, shop.connection:
+            with pytest.raises(UsageError, match="not in a declared transaction"):
+                optimistic.update(optimistic.Row(connection, "stock", {"id": 1}), sell)
 
 
 @clients(*(name for name in POSTGRESQL if name != "postgresql-psycopg2"))

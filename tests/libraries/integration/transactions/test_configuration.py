@@ -56,11 +56,11 @@ def assert_enlists(decisions: MemoryLog, participants: list[Any], what: Any, res
 
 
 @pytest.fixture
-def as_user(bank: Bank) -> Iterator[Callable[[str], "psycopg.Connection[Any]"]]:
+def as_user(bank: Bank) -> Iterator[Callable[[str], psycopg.Connection[Any]]]:
     """Yield a function that connects as another user with write access to the accounts."""
     with ExitStack() as opened:
 
-        def connect(user: str) -> "psycopg.Connection[Any]":
+        def connect(user: str) -> psycopg.Connection[Any]:
             conninfo = bank.postgres.conninfo.replace("user=postgres", f"user={user}")
             return opened.enter_context(psycopg.connect(conninfo, autocommit=True))
 
@@ -148,7 +148,7 @@ def test_exhausted_prepared_transaction_slots_abort(bank: Bank, decisions: Memor
 # ---- MariaDB
 
 
-def root(server: XaServer) -> "pymysql.Connection[Any]":
+def root(server: XaServer) -> pymysql.Connection[Any]:
     return pymysql.connect(unix_socket=str(server.folder / "socket"), user="root", database="test", autocommit=True)
 
 
@@ -157,7 +157,7 @@ def stock(server: XaServer, user: str = "tester", **more: Any) -> Any:
 
 
 @pytest.fixture
-def grants(bank: Bank) -> Iterator[Callable[[str, str], "pymysql.Connection[Any]"]]:
+def grants(bank: Bank) -> Iterator[Callable[[str, str], pymysql.Connection[Any]]]:
     """Yield a function that creates a user with the given privileges and returns a connection of that user."""
     opened: list[Any] = []
     users: list[str] = []
@@ -167,7 +167,7 @@ def grants(bank: Bank) -> Iterator[Callable[[str, str], "pymysql.Connection[Any]
         with administrator.cursor() as cursor:
             cursor.execute(statement)
 
-    def grant(user: str, *privileges: str) -> "pymysql.Connection[Any]":
+    def grant(user: str, *privileges: str) -> pymysql.Connection[Any]:
         run(f"create user {user}@'%'")
         users.append(user)
         for privilege in (*privileges, "xa_recover_admin on *.*") if ON_MYSQL else privileges:

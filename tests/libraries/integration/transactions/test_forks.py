@@ -80,7 +80,7 @@ def test_branches_end_with_the_parent_while_its_child_lives(bank: Bank, log_stor
 def locked(bank: Bank) -> bool:
     try:
         bank.assert_no_locks()
-    except (psycopg.errors.LockNotAvailable, pymysql.OperationalError):
+    except psycopg.errors.LockNotAvailable, pymysql.OperationalError:
         return True
     return False
 

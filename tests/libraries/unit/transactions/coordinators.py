@@ -18,11 +18,11 @@ class Pair:
         self.stores = {name: Store(name) for name in "ab"}
         self.a, self.b = (Memory(store) for store in self.stores.values())
         self.log = MemoryLog()
-        self.more = {"sweep_every": None, **more}
+        self.more: dict[str, Any] = {"sweep_every": None, **more}
         self.tx: Any = None
         """The most recent transaction."""
 
-    def transact(self, work: Callable[["Pair"], None] = lambda pair: None) -> str:
+    def transact(self, work: Callable[[Pair], None] = lambda pair: None) -> str:
         """Run one transaction on both participants, and return its state."""
         raise NotImplementedError
 
@@ -45,7 +45,7 @@ class Sync(Pair):
                 tx.enlist("a")
                 tx.enlist(self.b)
                 work(self)
-        except (QuorateError, ZeroDivisionError):
+        except QuorateError, ZeroDivisionError:
             """The transaction's state reports the failure."""
         return tx.state
 
@@ -70,7 +70,7 @@ class Async(Pair):
                 await tx.enlist("a")
                 await tx.enlist(self.b)
                 work(self)
-        except (QuorateError, ZeroDivisionError):
+        except QuorateError, ZeroDivisionError:
             """The transaction's state reports the failure."""
         return tx.state
 

@@ -120,7 +120,7 @@ def test_hooks_run_in_order_after_commit(pair: Pair, caplog: pytest.LogCaptureFi
     assert called == ["1 committed ['committed']", "2 committed ['committed']"]
     (logged,) = [record for record in caplog.records if record.levelname == "ERROR"]
     assert "is committed, but its on_commit hook" in logged.message
-    assert logged.exc_info is not None
+    assert logged.exc_info
     assert logged.exc_info[0] is ZeroDivisionError
     with pytest.raises(UsageError, match="is committed: it accepts no further operations"):
         pair.tx.on_commit(committed(3))

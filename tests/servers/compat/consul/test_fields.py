@@ -39,7 +39,7 @@ class Handler(BaseHTTPRequestHandler):
     statuses in turn, and then never responds unless the last one ends in "+". Other paths show the request.
     """
 
-    server: "Service"
+    server: Service
 
     def do_GET(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"] or 0)).decode()

@@ -32,7 +32,7 @@ def fetch(host: str, port: int, target: str, body: object = None) -> tuple[int, 
         connection.request("GET" if body is None else "POST", target, None if body is None else json.dumps(body))
         response = connection.getresponse()
         return response.status, response.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0, b""
     finally:
         connection.close()

@@ -42,7 +42,7 @@ class Client:
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
         )
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         return self
 
     def __exit__(
@@ -105,7 +105,7 @@ class Spring:
             text=True,
         )
 
-    def __enter__(self) -> "Spring":
+    def __enter__(self) -> Spring:
         assert self._line() == "ready"
         return self
 

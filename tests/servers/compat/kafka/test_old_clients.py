@@ -137,7 +137,7 @@ class Broker:
 class Client:
     """A running program of old_clients/. Its diagnostics go to the test's standard error."""
 
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
 
     def attempt(self, *command: object) -> list[str]:

@@ -59,7 +59,7 @@ class Shell:
         self.env["JAVA_TOOL_OPTIONS"] = "-Dhttps.proxyHost=proxy"  # meant for the user's own programs
         self._folders: list[Path] = []
 
-    def run(self, *words: object) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: object) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "quorate", *map(str, words)]
         return subprocess.run(
             command, cwd=self.cwd, env=self.env, capture_output=True, text=True, timeout=TIMEOUT_S * 2
@@ -70,7 +70,7 @@ class Shell:
         assert done.returncode == 0, done
         return done.stdout
 
-    def try_up(self, folder: Path, *words: str) -> "subprocess.CompletedProcess[str]":
+    def try_up(self, folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
         self._folders.append(folder)
         return self.run("up", "--detach", "--data-dir", folder, *words)
 
@@ -94,7 +94,7 @@ def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
 
 
 @pytest.fixture(scope="module")
-def everything(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Shell, "subprocess.CompletedProcess[str]"]]:
+def everything(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Shell, subprocess.CompletedProcess[str]]]:
     with closing(Shell(tmp_path_factory.mktemp("everything"))) as shell:
         words = ["--services", "kafka=1,kv=1,registry=1,sentinel=1,redis=2", "--standard-ports", "--bind", BIND]
         tries = []

@@ -54,7 +54,7 @@ class ConfigNode(NamedTuple):
     stat: tuple[int, ...]
 
     @classmethod
-    def of(cls, reply: Frame) -> "ConfigNode":
+    def of(cls, reply: Frame) -> ConfigNode:
         stat = STAT.unpack(reply.body[-STAT.size :])
         return cls(Reader(reply.body).text(), (*stat[:3], 0, *stat[4:]))
 
@@ -194,14 +194,16 @@ class DynamicEnsemble(Ensemble):
                 return False
             try:
                 nodes[:] = [read_config(member) for member in members]
-            except (OSError, ServerClosedError):
+            except OSError, ServerClosedError:
                 return False
             if len({node.version for node in nodes}) > 1 or nodes[0].version <= after:
                 return False
             modes = [member.mode for member in members]
             roles = [_role(nodes[0], member) for member in members]
             allowed = {"participant": ("leader", "follower"), OBSERVER: (OBSERVER,), "": ("follower",)}
-            return modes.count("leader") == 1 and all(map(lambda mode, role: mode in allowed[role], modes, roles))
+            return modes.count("leader") == 1 and all(
+                map(lambda mode, role: mode in allowed[role], modes, roles, strict=False)
+            )
 
         wait_until(settled, TIMEOUT_S, "all members serve in the new configuration")
         assert nodes == nodes[:1] * len(nodes)

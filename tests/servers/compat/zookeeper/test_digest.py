@@ -46,7 +46,7 @@ class Apache:
         self.folder = folder
         (self.port,) = free_ports(1)
 
-    def __enter__(self) -> "Apache":
+    def __enter__(self) -> Apache:
         assert JAVA is not None
         self.folder.mkdir(exist_ok=True)
         config = self.folder.parent / f"zoo-{self.port}.cfg"

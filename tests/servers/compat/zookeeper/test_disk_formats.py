@@ -47,7 +47,7 @@ def java(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @contextmanager
-def apache(folder: Path, **properties: str) -> Iterator[tuple[KazooClient, "subprocess.Popen[bytes]"]]:
+def apache(folder: Path, **properties: str) -> Iterator[tuple[KazooClient, subprocess.Popen[bytes]]]:
     """Run a standalone Apache server on ``folder`` with a client, and kill the server on exit."""
     (port,) = free_ports(1)
     folder.mkdir(parents=True, exist_ok=True)

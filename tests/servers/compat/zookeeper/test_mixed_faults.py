@@ -35,7 +35,7 @@ def is_paused(member: Member) -> bool:
     tasks = Path(f"/proc/{member.process.pid}/task").iterdir()
     try:
         return all((task / "stat").read_text().rpartition(")")[2].split()[0] in "Tt" for task in tasks)
-    except (FileNotFoundError, ProcessLookupError):  # a thread exited after it was listed
+    except FileNotFoundError, ProcessLookupError:  # a thread exited after it was listed
         return False
 
 

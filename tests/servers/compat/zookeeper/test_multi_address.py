@@ -77,7 +77,7 @@ def test_ensemble_survives_the_loss_of_a_network(tmp_path: Path, kind: str) -> N
         refusing = [network.own_host] if kind == OURS else []
         hosts = [[network.host(index), network.second_host(index), *refusing] for index in range(3)]
         lines = [
-            f"server.{sid}=" + "|".join(map("{}:{}:{}".format, own, QUORUM_PORTS, ELECTION_PORTS))
+            f"server.{sid}=" + "|".join(map("{}:{}:{}".format, own, QUORUM_PORTS, ELECTION_PORTS, strict=False))
             for sid, own in enumerate(hosts, 1)
         ]
         ensemble = Ensemble(

@@ -379,7 +379,7 @@ class Matrix:
                     for at, batch in batches(data):
                         check_crc(data, at, batch)
                         found |= {record.offset: record.value for record in records(data, at, batch, 1 << 20)}
-            except (OSError, protocol.KafkaError):
+            except OSError, protocol.KafkaError:
                 return False  # damaged, or being replaced
             return [found.get(2 * number) for number in range(ROUNDS) if number % 3 != 1] == self.expected
 

@@ -173,7 +173,7 @@ class ExtraNodes:
             self.servers[name] = ServerProcess(command, folder / f"{name}.log")
 
     @contextlib.contextmanager
-    def running(self) -> Iterator["ExtraNodes"]:
+    def running(self) -> Iterator[ExtraNodes]:
         with contextlib.ExitStack() as started:
             for server in self.servers.values():
                 server.start()
@@ -223,7 +223,7 @@ class ExtraNodes:
                 and self.http("kv", "http_tls", "/metrics")[0] == 200
                 and all(self.http(name, "metrics", "/metrics")[0] == 200 for name in ("zookeeper", "sentinel", "txn"))
             )
-        except (ConnectionError, ssl.SSLEOFError):
+        except ConnectionError, ssl.SSLEOFError:
             return False
 
 

@@ -43,7 +43,7 @@ def transact(coordinator: Coordinator, space: str, action: str, number: int) -> 
                     tx.kv.put(key, b"%d" % number)
             if action == "rollback":
                 raise InterruptedError
-    except (AbortedError, InterruptedError):
+    except AbortedError, InterruptedError:
         return "aborted"
     return "committed"
 

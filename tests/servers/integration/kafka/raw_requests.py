@@ -128,7 +128,7 @@ class Topic:
         self.node = node
         self.name = name
 
-    def create(self, settings: Mapping[str, object] | None = None, replicas: Sequence[int] = ()) -> "Topic":
+    def create(self, settings: Mapping[str, object] | None = None, replicas: Sequence[int] = ()) -> Topic:
         """Create the topic, and wait until the node leads it. By default, the node is the only replica."""
         topic = {
             "name": self.name,

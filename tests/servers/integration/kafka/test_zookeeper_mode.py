@@ -40,7 +40,7 @@ class Broker:
         prefix = ["env", *(f"KAFKA_{name}={value}".replace("@PORT@", str(self.port)) for name, value in own.items())]
         self.process = ServerProcess([sys.executable, "-m", "quorate", "kafka"], folder.with_suffix(".log"), prefix)
 
-    def start(self) -> "Broker":
+    def start(self) -> Broker:
         self.process.log.unlink(missing_ok=True)
         self.process.start()
         return self

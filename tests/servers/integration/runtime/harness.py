@@ -44,7 +44,7 @@ class Harness:
             assert time.monotonic() < deadline, "timed out waiting for the condition"
             self.loop.run_until_complete(asyncio.sleep(0.001))
 
-    def pair(self, client: "Recorder", server: "Recorder", host: str = "127.0.0.1") -> None:
+    def pair(self, client: Recorder, server: Recorder, host: str = "127.0.0.1") -> None:
         """Connect ``client`` to ``server``."""
         listener = self.env.listen(host, 0, lambda: server)
         self.env.connect(host, listener.address[1], client, 5 * SECOND)

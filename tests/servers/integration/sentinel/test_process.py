@@ -151,7 +151,7 @@ def test_tls_for_clients_other_sentinels_and_redis(tmp_path: Path, certificates:
         def condition() -> bool:
             try:
                 return str(execute(node, "SENTINEL", "CKQUORUM", MASTER_NAME)).startswith("OK 2")
-            except (redis.RedisError, OSError):
+            except redis.RedisError, OSError:
                 return False
 
         return condition

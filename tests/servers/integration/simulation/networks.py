@@ -36,7 +36,7 @@ _SOCKET_BUFFER = 200_000
 class Endpoint:
     """A handler that records its events, and checks the order that ``Handler`` promises."""
 
-    def __init__(self, network: "Network", paused: bool) -> None:
+    def __init__(self, network: Network, paused: bool) -> None:
         self.connection: Connection
         self.is_connected = False
         self.data = bytearray()

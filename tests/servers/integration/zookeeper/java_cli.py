@@ -13,7 +13,7 @@ from tests.support.processes import QUICK_JAVA, classpath, wait_until
 class CommandLine:
     """One run of the client, which reads commands line by line and writes its output to ``log``."""
 
-    def __init__(self, process: "subprocess.Popen[str]", log: Path) -> None:
+    def __init__(self, process: subprocess.Popen[str], log: Path) -> None:
         self._process = process
         self._log = log
 

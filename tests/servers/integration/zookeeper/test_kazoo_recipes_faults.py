@@ -61,7 +61,7 @@ def retry(work: Callable[[], object]) -> int:
         try:
             work()
             return losses
-        except (ConnectionLoss, SessionExpiredError):
+        except ConnectionLoss, SessionExpiredError:
             losses += 1
             time.sleep(0.02)
 

@@ -76,8 +76,8 @@ class Walk:
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        delay = {"log_segment_delete_delay_ms": self.random.choice((100, 60_000))}
-        self.nodes = Nodes(1, seed, DIRECTORIES, len(BROKERS), **SETTINGS | delay)
+        settings: dict[str, Any] = SETTINGS | {"log_segment_delete_delay_ms": self.random.choice((100, 60_000))}
+        self.nodes = Nodes(1, seed, DIRECTORIES, len(BROKERS), **settings)
         self.nodes.serve()
         self.isolated: set[int] = set()
         self.failed: set[int] = set()

@@ -143,7 +143,7 @@ def test_commits_and_historical_reads_match_model(
         else:
             assert (result.status, result.numbers) == (OK, expected)
         if number % 7 == 3:
-            revision = data.draw(st.integers(0, model.revision), "compacted")
+            revision = data.draw(st.integers(0, model.revision), label="compacted")
             compact = pack_command(commands.COMPACT, commands.numbers_body([revision]))
             apply_one(machine, compact)
             model.compacted = max(model.compacted, revision)

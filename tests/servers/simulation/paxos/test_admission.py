@@ -93,7 +93,7 @@ class Group:
         self.world.enter(leader, service.submit, commands.pack_command(commands.COMMIT, body), lambda result: None)
         self.until(lambda: self.has(leader, key))
 
-    def founded(self) -> "Group":
+    def founded(self) -> Group:
         self.start(*self.world.first)
         self.ready(*self.world.first)
         for key in (b"a", b"b", b"c", b"kept"):

@@ -19,7 +19,7 @@ from quorate.servers.sentinel.monitor.agreement.replica import KEPT_ENTRIES
 class Voter:
     """The listener of one process. It checks that a version has one value, and that a leader knows all commits."""
 
-    def __init__(self, group: "Group", sid: int) -> None:
+    def __init__(self, group: Group, sid: int) -> None:
         self.group = group
         self.agreement = group.monitor(sid).agreements.join(group.master(sid), self)
 

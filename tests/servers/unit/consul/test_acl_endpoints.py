@@ -93,7 +93,7 @@ class Servers(Api):
         self.servers = VirtualServers(access=access)
         super().__init__(self.servers)
 
-    def populate(self) -> "Servers":
+    def populate(self) -> Servers:
         """Add two policies, two roles, and a token of each kind. TOKEN has the policy "a" and the role "b"."""
         registry = self.servers.registries[self.sid]
         self.cluster.world.enter(self.sid, registry.transact, partial(put_tokens, RULES), lambda error: None)
@@ -419,7 +419,7 @@ def test_a_denial_also_limits_a_management_token(api: Servers) -> None:
 
 
 def test_a_policy_that_cannot_be_parsed_takes_all_permissions_from_its_tokens(api: Servers) -> None:
-    policy = {**api("GET policy/{policy_a}"), "Rules": "key", "Datacenters": None}
+    policy: dict[str, Any] = {**api("GET policy/{policy_a}"), "Rules": "key", "Datacenters": None}
     api.transact(lambda transaction: transaction.put(POLICIES, policy["ID"], policy))
     assert api.writable(SECRET) == ""
 

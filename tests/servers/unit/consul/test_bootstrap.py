@@ -30,7 +30,7 @@ ALL = -1
 class Server:
     """The discovery and the membership of one server, on a machine and a disk that can fail."""
 
-    def __init__(self, world: "World", number: int, expect: int, joins: Sequence[int], datacenter: str) -> None:
+    def __init__(self, world: World, number: int, expect: int, joins: Sequence[int], datacenter: str) -> None:
         self.name, self.expect, self.datacenter = f"s{number}", expect, datacenter
         self.membership: ServerMembership | None = None
         self.on_change: Callable[[], None] = lambda: None

@@ -23,7 +23,7 @@ class Clock:
     def now(self) -> int:
         return self.time
 
-    def call_at(self, when: int, callback: Callable[[], None]) -> "Call":
+    def call_at(self, when: int, callback: Callable[[], None]) -> Call:
         call = Call(self)
         self.timers[call] = when, callback
         return call

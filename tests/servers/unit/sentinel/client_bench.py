@@ -19,7 +19,7 @@ class FakeConnection:
 
     certificate = b""
 
-    def __init__(self, bench: "Bench", host: str) -> None:
+    def __init__(self, bench: Bench, host: str) -> None:
         self.peer = (host, 50000)
         self.local = ("127.0.0.1", 26379)
         self.sent = b""

@@ -45,7 +45,7 @@ class Socket:
     certificate = b""
     local = ("10.0.1.1", 50000)
 
-    def __init__(self, env: Clock, remote: "Peer", handler: Handler) -> None:
+    def __init__(self, env: Clock, remote: Peer, handler: Handler) -> None:
         self.peer = (remote.host, remote.port)
         self.open = True
         self.subscribed = False
@@ -98,7 +98,7 @@ class Socket:
 class Peer:
     """A process that the monitor connects to."""
 
-    env: "Network"
+    env: Network
     host: str
     port: int
     runid: str

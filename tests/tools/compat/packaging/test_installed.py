@@ -127,7 +127,7 @@ def test_a_consul_client_agent_joins_a_server(installed: Installation) -> None:
     def client_resolves_itself() -> bool:
         try:
             return bool(udp(make_query("client.node.consul", "A"), "127.0.0.1", timeout=1, port=dns).answer)
-        except (OSError, Timeout):
+        except OSError, Timeout:
             return False
 
     with (

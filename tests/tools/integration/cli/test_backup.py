@@ -58,7 +58,7 @@ class Load:
             self.done += 1
 
     @contextmanager
-    def running(self) -> Iterator["Load"]:
+    def running(self) -> Iterator[Load]:
         self._thread.start()
         try:
             yield self

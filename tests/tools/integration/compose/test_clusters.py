@@ -117,7 +117,7 @@ print(len(topics["orders"].partitions))
 """
 
 
-def quorate(folder: Path, *words: str) -> "subprocess.CompletedProcess[str]":
+def quorate(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "quorate", *words]
     environment = {**os.environ, "QUORATE_DATA_DIR": str(folder / "data")}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=2 * TIMEOUT_S)

@@ -137,7 +137,7 @@ def test_an_accepted_script_has_the_effect_that_it_has_in_sh(count: int) -> None
     def compare(script: str) -> None:
         try:
             found = evaluated(script)
-        except (UnsupportedError, MissingFileError):
+        except UnsupportedError, MissingFileError:
             reject()  # Only accepted scripts count as examples.
         assert found == executed(script)
 

@@ -35,7 +35,7 @@ def running_in(folder: str) -> list[str]:
 
 
 @contextmanager
-def demo(*arguments: str, locale: str = "C.UTF-8", terminal: int | None = None) -> Iterator["subprocess.Popen[str]"]:
+def demo(*arguments: str, locale: str = "C.UTF-8", terminal: int | None = None) -> Iterator[subprocess.Popen[str]]:
     """Start the command as a terminal's job. Afterwards, check that it has left no file and no process."""
     # pytest's own folders have paths that are too long for unix sockets, so the demo would not use them.
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
@@ -72,7 +72,7 @@ def passed(*arguments: str, locale: str = "C.UTF-8") -> str:
     return output
 
 
-def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signals = signal.SIGINT) -> None:
+def interrupt(process: subprocess.Popen[str], after: str, number: signal.Signals = signal.SIGINT) -> None:
     assert process.stdout is not None
     assert any(after in line for line in process.stdout)
     os.killpg(process.pid, number)

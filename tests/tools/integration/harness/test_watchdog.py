@@ -26,7 +26,7 @@ def test_leak():
 """
 
 
-def start_run(folder: Path, seconds: int) -> tuple["subprocess.Popen[str]", int]:
+def start_run(folder: Path, seconds: int) -> tuple[subprocess.Popen[str], int]:
     """Start pytest on a test that leaks a server. Return the run and the server's process id."""
     (folder / "test_leak.py").write_text(LEAKING_TEST)
     run = subprocess.Popen(

@@ -150,7 +150,7 @@ def test_later_brokers_neither_import_nor_compile_again(tmp_path: Path, monkeypa
 
 
 @contextmanager
-def program(folder: str, mode: str) -> Iterator[tuple["subprocess.Popen[bytes]", int]]:
+def program(folder: str, mode: str) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
     """Run PROGRAM, and yield it with its member's PID."""
     with subprocess.Popen(
         [sys.executable, "-c", PROGRAM, mode],

@@ -21,7 +21,7 @@ Address = tuple[str, int]
 
 
 @contextmanager
-def connected_child() -> Iterator[tuple["subprocess.Popen[bytes]", Address, Address]]:
+def connected_child() -> Iterator[tuple[subprocess.Popen[bytes], Address, Address]]:
     with socket.create_server(("127.0.0.1", 0)) as server:
         command = [sys.executable, "-IS", "-c", CLIENT, str(server.getsockname()[1])]
         with subprocess.Popen(command, stdin=subprocess.PIPE) as child, server.accept()[0] as connection:

@@ -40,7 +40,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-def python(folder: Path, *words: str) -> "subprocess.CompletedProcess[str]":
+def python(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     variables = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     return subprocess.run(
         [sys.executable, *words], cwd=folder, env=variables, capture_output=True, text=True, timeout=TIMEOUT_S
@@ -186,7 +186,7 @@ def test_run_names_the_services_that_were_not_used(tmp_path: Path) -> None:
 
 
 def test_a_plain_up_starts_the_same_services_on_the_chosen_port(tmp_path: Path) -> None:
-    def up(*options: str) -> "subprocess.CompletedProcess[str]":
+    def up(*options: str) -> subprocess.CompletedProcess[str]:
         try:
             return python(tmp_path, "-m", "quorate", "up", "--detach", "--no-console", *options)
         finally:

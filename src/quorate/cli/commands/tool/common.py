@@ -8,7 +8,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from quorate.cluster.inspection.errors import InspectionError, NotFoundError, UnreachableError
 from quorate.cluster.inspection.kafka import ClientProperties, KafkaClient, read_client_properties, topics
@@ -18,8 +18,6 @@ from quorate.common.text_table import printable
 from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.errors import UsageError
 from quorate.servers.kafka.protocol import Api, Message
-
-Value = TypeVar("Value")
 
 TIMEOUT: Final = 1 * MINUTE
 """Kafka's ``default.api.timeout.ms``."""
@@ -83,7 +81,7 @@ def client_settings(path: str | None) -> dict[str, str]:
     return {each.key: each.value for each in properties.parse(properties.read(path), path)} if path else {}
 
 
-async def wait_for(attempt: Callable[[], Awaitable[Value]], seconds: float) -> Value:
+async def wait_for[Value](attempt: Callable[[], Awaitable[Value]], seconds: float) -> Value:
     """Call ``attempt`` until its server is reachable. Raises UnreachableError when the time is up."""
     reason = "no response"
     try:
@@ -121,7 +119,7 @@ async def _registered_brokers(connect_string: str, protocol: str) -> str:
                 if broker["listener_security_protocol_map"][name] == protocol:
                     split_host_port(address)
                     addresses.append(address)
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, RecursionError:
             raise InspectionError(f"{znode.path} is not the registration of a broker") from None
     if not addresses:
         raise UnreachableError(f"no broker with a {protocol} listener is registered in ZooKeeper at {connect_string}")

@@ -74,7 +74,7 @@ def _table(widths: Mapping[str, int], rows: Sequence[Sequence[object]]) -> None:
     """Print a table with these minimum widths of its columns."""
     texts = [list(widths), *(["-" if cell is None else str(cell) for cell in row] for row in rows)]
     sizes = [max(minimum, *map(len, column)) for minimum, *column in zip(widths.values(), *texts, strict=True)]
-    write("", *(" ".join(map(str.ljust, row, sizes)).rstrip() for row in texts))
+    write("", *(" ".join(map(str.ljust, row, sizes, strict=False)).rstrip() for row in texts))
 
 
 def _describe(group: Group) -> None:

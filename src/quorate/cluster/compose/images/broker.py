@@ -69,7 +69,7 @@ class Broker(Server):
         """Change a setting's value. Its origin is preserved for error messages."""
         self.settings[key] = self.settings.get(key, Setting(key, "", variables.SOURCE))._replace(value=str(value))
 
-    def join(self, quorum: Sequence["Broker"], first_id: int) -> None:
+    def join(self, quorum: Sequence[Broker], first_id: int) -> None:
         """Become a controller of ``quorum``. A broker without an id gets the first free one."""
         self.quorum = quorum
         taken = {each.id for each in quorum if each is not self}

@@ -71,7 +71,7 @@ class Consul(Server):
         absent = {seat.id for seat in skipped if own in seat.voters}
         return Seat(own, frozenset(each.container.network.address for each in voters) | absent)
 
-    def _voters(self) -> list["Consul"]:
+    def _voters(self) -> list[Consul]:
         """Return the servers of this agent's cluster, except for ``-dev`` servers, which store no state."""
         return [each for each in self.cluster if each._settings.get("server") and not each._settings.dev]
 

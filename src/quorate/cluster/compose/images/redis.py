@@ -123,10 +123,10 @@ class Redis(Server):
     def contacts(self) -> set[str]:
         return {each.container.name for each in (self, self._follows) if each}
 
-    def _peers(self) -> list["Redis"]:
+    def _peers(self) -> list[Redis]:
         return [each for each in self.servers if isinstance(each, Redis)]
 
-    def _at(self, host: str, port: int | str) -> "Redis | None":
+    def _at(self, host: str, port: int | str) -> Redis | None:
         at_host = [each for each in self._peers() if each.container.network.address == host]
         return next((each for each in at_host if str(port) in (str(each._port), str(each._tls_port))), None)
 
@@ -135,14 +135,14 @@ class Redis(Server):
         port = self._tls_port if self._get("tls-replication") == "yes" else self._port or self._tls_port
         return [self.container.network.address, str(port)]
 
-    def _written_master(self) -> "Redis":
+    def _written_master(self) -> Redis:
         """Return the master of this data server's group according to the compose file."""
         return next((each for each in self.cluster if each._follows is None), self)
 
     def _is_monitored(self) -> bool:
         return any(master in self.cluster for each in self._peers() for master in each._monitors)
 
-    def _kept(self) -> tuple[redis_folders.Group["Redis"], int]:
+    def _kept(self) -> tuple[redis_folders.Group[Redis], int]:
         """Return a data server's group, and the epoch of its last election. Raises UsageError."""
         servers = {}
         for each in self._written_master().cluster:
@@ -178,7 +178,7 @@ class Redis(Server):
             )
         self._successor = master
 
-    def _follow(self, master: "Redis") -> None:
+    def _follow(self, master: Redis) -> None:
         """Make this data server a replica of ``master``, or the master itself, regardless of the compose file."""
         self._lines = [each for each in self._lines if each.name not in _FOLLOWS]
         if master is not self:

@@ -43,7 +43,8 @@ class Redpanda(Broker):
 
     def __init__(self, container: Container, start: Call, tools: Sequence[Call]) -> None:
         super().__init__(container, start, tools)
-        found = _DEFAULTS | self._file(_CLUSTER_FILE) | (self._file(_NODE_FILE).get("redpanda") or {})
+        node = self._file(_NODE_FILE).get("redpanda") or {}
+        found: dict[str, Any] = _DEFAULTS | self._file(_CLUSTER_FILE) | node
         flags: dict[str, str] = {}
         # The image's script splits the arguments again, so a flag and its value may be one word.
         for name, text in re.findall(r"--([\w-]+)[=\s]+(?!--)(\S+)", " ".join(start.arguments)):

@@ -134,7 +134,7 @@ class KafkaClient(Connections):
         follow: bool = False,
         committed: bool = True,
         last_max_bytes: int | None = None,
-    ) -> AsyncGenerator[list[Record], None]:
+    ) -> AsyncGenerator[list[Record]]:
         """Yield a topic's records in non-empty lists, from the beginning unless an argument says otherwise.
 
         Each partition is in offset order, and partitions are merged by timestamp. No group is joined.

@@ -93,7 +93,7 @@ def address_of(broker: Message) -> str:
     return join_host_port(broker["host"], broker["port"])
 
 
-async def gather(work: Iterable[Awaitable[Value]]) -> list[Value]:
+async def gather[Value](work: Iterable[Awaitable[Value]]) -> list[Value]:
     """Wait for all the awaitables, even if some fail, and return their results.
 
     Raises the first error, preferring one that is not retriable.

@@ -95,7 +95,7 @@ class Consumer:
         """
         return sum(max((each.end or 0) - positions.get(each.partition, each.first), 0) for each in self._cursors)
 
-    async def existing(self) -> AsyncGenerator[list[Record], None]:
+    async def existing(self) -> AsyncGenerator[list[Record]]:
         """Yield lists of records, up to the ends that ``seek`` has noted.
 
         Each partition is in offset order, and partitions are merged by timestamp. A list, possibly empty, is yielded
@@ -150,7 +150,7 @@ class Consumer:
         self._cursors = [_Cursor(cursor.partition, cursor.end or 0, cursor.end) for cursor in self._cursors]
         return list(newest)
 
-    async def follow(self) -> AsyncGenerator[list[Record], None]:
+    async def follow(self) -> AsyncGenerator[list[Record]]:
         """Yield the records that arrive after the end offsets that ``seek`` has noted.
 
         New partitions are included if the consumer reads all partitions. The iteration never ends.

@@ -125,7 +125,7 @@ async def list_offsets(
         for name, partition in missing:
             try:
                 address = leader_address(connections, by_name[name], partition)
-            except (RetriableError, KeyError):
+            except RetriableError, KeyError:
                 if partial:
                     continue
                 raise

@@ -55,7 +55,7 @@ class Request:
         self.certificate = certificate
         self.barrier: object = None
 
-    def with_query(self, query: list[tuple[str, str]]) -> "Request":
+    def with_query(self, query: list[tuple[str, str]]) -> Request:
         """Return a copy of the request with another query."""
         other = Request(self.method, self.path, query, self.headers, self.body, self.peer, self.certificate)
         other.authorizer = self.authorizer
@@ -143,7 +143,7 @@ class Pending:
         else:
             callback(response)
 
-    def then(self, convert: Callable[[Response], Response]) -> "Pending":
+    def then(self, convert: Callable[[Response], Response]) -> Pending:
         """Return a deferred response that passes this one through ``convert``."""
         converted = Pending(self.cancel)
         self.attach(lambda response: converted.respond(convert(response)))

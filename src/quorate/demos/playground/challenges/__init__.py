@@ -3,11 +3,9 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from quorate.demos.playground.world import World
-
-_World = TypeVar("_World", bound=World)
 
 MODULES: Final = {
     "2pc": "two_phase_commit",
@@ -22,7 +20,7 @@ MODULES: Final = {
 
 
 @dataclass(frozen=True)
-class Challenge(Generic[_World]):
+class Challenge[W: World]:
     """A goal for the reader.
 
     ``start`` and ``solution`` are scripts: moves, separated by spaces. In a script, ``deliver`` delivers messages until
@@ -42,20 +40,20 @@ class Challenge(Generic[_World]):
     task: str
     hint: str
     insight: str
-    is_solved: Callable[[_World], object]
+    is_solved: Callable[[W], object]
     start: str
     solution: str
 
 
 @dataclass(frozen=True)
-class Playground(Generic[_World]):
+class Playground[W: World]:
     """A protocol's world, the guarantee that it checks, how to begin, and how it differs from Quorate's servers."""
 
-    world: type[_World]
+    world: type[W]
     guarantee: str
     first_move: str
     note: str
-    challenges: tuple[Challenge[_World], ...]
+    challenges: tuple[Challenge[W], ...]
 
 
 def load(name: str) -> Playground[Any]:

@@ -18,7 +18,7 @@ class Field(NamedTuple):
     type: str = "string"
     is_required: bool = False
     format: str = ""
-    parts: Sequence["Field"] = ()
+    parts: Sequence[Field] = ()
     """The fields of an object, or the item of an array, which has the array's name."""
     choices: Sequence[Any] = ()
     examples: Sequence[Any] = ()
@@ -28,7 +28,7 @@ class Field(NamedTuple):
     pattern: str = ""
 
     @classmethod
-    def from_json(cls, values: Sequence[Any]) -> "Field":
+    def from_json(cls, values: Sequence[Any]) -> Field:
         field = cls(*values)
         return field._replace(parts=[*map(cls.from_json, field.parts)])
 

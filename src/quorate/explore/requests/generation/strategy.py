@@ -61,7 +61,7 @@ class _Route:
     operation: ApiOperation
     homes: list[str]
     """The home that its names suggest, and another if its statements have not used that one."""
-    recipe: "_Recipe | None" = None
+    recipe: _Recipe | None = None
     login: int = 0
     """The recipe and the login are those of its latest success."""
     is_open: dict[int, bool] = field(default_factory=dict)

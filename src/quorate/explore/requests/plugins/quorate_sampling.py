@@ -11,7 +11,7 @@ import os
 import textwrap
 import zlib
 from collections import Counter
-from typing import Any, Iterator  # noqa: UP035
+from typing import Any, Iterator
 
 import pytest
 

@@ -12,7 +12,7 @@ import os
 import re
 from contextlib import closing, suppress
 from functools import wraps
-from typing import Any, Iterable, NamedTuple  # noqa: UP035
+from typing import Any, Iterable, NamedTuple
 from urllib.parse import quote, urlsplit
 
 import pytest

@@ -43,13 +43,13 @@ class Connection:
         if connection is not None:
             connection.close()
 
-    def _connected(self) -> "pymysql.Connection[Any]":
+    def _connected(self) -> pymysql.Connection[Any]:
         if self._connection is None:
             self._connection = self._connect_without_limit() if self._is_admin else self._connect()
             self.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
         return self._connection
 
-    def _connect_without_limit(self) -> "pymysql.Connection[Any]":
+    def _connect_without_limit(self) -> pymysql.Connection[Any]:
         """Raise max_allowed_packet just for this connection, which copies the global value when it logs in."""
         with self._connect() as first, first.cursor() as cursor:
             cursor.execute("SELECT @@global.max_allowed_packet")
@@ -60,7 +60,7 @@ class Connection:
             finally:
                 cursor.execute(f"SET GLOBAL max_allowed_packet = {usual}")
 
-    def _connect(self) -> "pymysql.Connection[Any]":
+    def _connect(self) -> pymysql.Connection[Any]:
         url = self._url
         return pymysql.connect(
             host=url.hostname,

@@ -113,7 +113,7 @@ class Key(NamedTuple):
         return ("v" if is_volatile else "s") + str(msgpack.packb(self), "latin-1")
 
     @classmethod
-    def of_row(cls, row: str) -> "Key":
+    def of_row(cls, row: str) -> Key:
         return cls(*msgpack.unpackb(row[1:].encode("latin-1")))
 
     def commands(self) -> Iterator[tuple[str, ...]]:

@@ -36,7 +36,7 @@ class WrittenKeys:
                 # The server sends invalidations after the replies of the same round of its event loop.
                 await self._call("PING")
                 await self._call("PING")
-        except (OSError, resp.ProtocolError):  # The server disconnects a subscriber that is far behind.
+        except OSError, resp.ProtocolError:  # The server disconnects a subscriber that is far behind.
             self.close()
             return None
         except asyncio.CancelledError:

@@ -35,7 +35,7 @@ from quorate.servers.consensus.terms import Terms, differ
 class Acceptor:
     """The acceptor's state. ``promised``, ``accepted`` and ``log`` include ``writes`` that are not durable yet."""
 
-    def __init__(self, log: Log, promised: int, accepted: int, outbox: "Outbox[Message]") -> None:
+    def __init__(self, log: Log, promised: int, accepted: int, outbox: Outbox[Message]) -> None:
         self.log = log
         self.promised = promised
         self.accepted = accepted

@@ -84,7 +84,7 @@ class PaxosLeader:
         self,
         settings: PaxosSettings,
         acceptor: Acceptor,
-        outbox: "Outbox[Message]",
+        outbox: Outbox[Message],
         now: int,
         ballot: int,
         token: int,

@@ -61,7 +61,7 @@ class Receiver(Protocol):
 class _Link:
     """One incoming or outgoing connection. It implements ``common.environment.Handler``."""
 
-    def __init__(self, links: "Links", expected: int) -> None:
+    def __init__(self, links: Links, expected: int) -> None:
         """Create the handler. ``expected`` is the sid that we dialled, or 0 for an incoming connection."""
         self.sid = 0
         """The peer's sid, or 0 until it has authenticated."""
@@ -134,7 +134,7 @@ class _Link:
 class _ProtocolDetector:
     """A handler that passes a connection to a ``_Link`` or to the fallback handler, depending on its first bytes."""
 
-    def __init__(self, links: "Links", fallback: Callable[[], Handler]) -> None:
+    def __init__(self, links: Links, fallback: Callable[[], Handler]) -> None:
         self._links = links
         self._fallback = fallback
         self._first = b""

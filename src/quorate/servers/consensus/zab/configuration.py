@@ -174,7 +174,7 @@ class Configuration:
         server = self.server(sid)
         return server is not None and server.peer_type is PeerType.OBSERVER
 
-    def with_version(self, version: int) -> "Configuration":
+    def with_version(self, version: int) -> Configuration:
         return replace(self, version=version)
 
     def is_quorum(self, sids: Collection[int]) -> bool:

@@ -53,7 +53,7 @@ class _Ballot:
         self.state = notification.state
         self.version = notification.version
 
-    def agrees(self, other: "_Ballot") -> bool:
+    def agrees(self, other: _Ballot) -> bool:
         """Compare as Vote.equals does. For settled members it ignores zxids and rounds, which depend on timing."""
         mine, theirs = self.vote, other.vote
         if self.state == State.LOOKING or other.state == State.LOOKING:

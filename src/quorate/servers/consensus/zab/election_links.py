@@ -140,10 +140,10 @@ class ElectionLinks:
         self._observer_id += 1
         return self._observer_id
 
-    def opened(self, link: "_ElectionLink") -> None:
+    def opened(self, link: _ElectionLink) -> None:
         self._open[link] = None
 
-    def established(self, sid: int, link: "_ElectionLink") -> None:
+    def established(self, sid: int, link: _ElectionLink) -> None:
         """Make ``link`` the connection to member ``sid``. An older one belongs to a previous process of that member."""
         old = self._links.pop(sid, None)
         if old is not None:
@@ -167,7 +167,7 @@ class ElectionLinks:
         trusted = self._reconfigurable and (sid in self.addresses or unlisted < IDENTIFIED_MAX)
         self.dial(sid, announced if trusted else ())
 
-    def ended(self, link: "_ElectionLink") -> None:
+    def ended(self, link: _ElectionLink) -> None:
         self._open.pop(link, None)
         if link.dialled is not None:
             self._dialling.discard(link.dialled)

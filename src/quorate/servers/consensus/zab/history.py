@@ -90,7 +90,7 @@ class History:
         self.last = tail[-1].zxid if tail else self.committed
         return self.last
 
-    def replacement(self, base: int) -> "History":
+    def replacement(self, base: int) -> History:
         """Return an empty history with the same limit that starts after ``base``."""
         return History(base, [], self._limit)
 

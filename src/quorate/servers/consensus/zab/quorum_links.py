@@ -110,7 +110,7 @@ class QuorumLinks:
         self.dials += 1
         self.env.connect(host, port, QuorumLink(self, self.dials), LEADER_DIAL_TIMEOUT)
 
-    def number(self, link: "QuorumLink") -> int:
+    def number(self, link: QuorumLink) -> int:
         self._numbers -= 1
         self.links[self._numbers] = link
         return self._numbers

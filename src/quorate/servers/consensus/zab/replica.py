@@ -220,7 +220,7 @@ class ZabReplica:
         history: History,
         accepted_epoch: int,
         current_epoch: int,
-        outbox: "Outbox[Message]",
+        outbox: Outbox[Message],
     ) -> None:
         self.settings = settings
         self.history = history

@@ -42,7 +42,7 @@ class Authorizer:
         """The wall-clock time at which the token expires."""
         self._rules = rules
 
-    def replace_rules(self, other: "Authorizer") -> None:
+    def replace_rules(self, other: Authorizer) -> None:
         """Adopt the rules of ``other``, so that a blocking query is checked against the rules at response time."""
         self._rules = other._rules
 
@@ -179,7 +179,7 @@ def token_of(request: Request) -> str:
     if kind.lower() == "basic" and not request.path.startswith("/v1/"):
         try:
             value = b64decode(value, validate=True).decode().partition(":")[2]
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             value = ""
     elif kind.lower() != "bearer":
         value = ""

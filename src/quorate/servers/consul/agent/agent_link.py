@@ -190,7 +190,7 @@ class AgentLink:
             return Response(404, b"this agent is a client, expected a server")
         try:
             datacenter = json.loads(request.body)["datacenter"]
-        except (ValueError, TypeError, KeyError, RecursionError):
+        except ValueError, TypeError, KeyError, RecursionError:
             return Response(400)
         if datacenter != self._config.datacenter:
             return Response(protocol.CONFLICT, f"it is part of the datacenter {self._config.datacenter!r}".encode())

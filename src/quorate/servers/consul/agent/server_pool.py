@@ -433,6 +433,6 @@ def _parse(outcome: Response | Failure) -> Mapping[str, Any] | str:
         types = {"cluster": str, "servers": list, "acls": bool, "accepted": bool, "fingerprint": int}
         if all(isinstance(found[name], kind) for name, kind in types.items()):
             return dict(found)
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         pass
     return "it is not a Quorate server"

@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TypeVar
 
 from quorate.common.environment import Environment
 from quorate.common.net.backlog import Backlog
@@ -29,16 +28,12 @@ its member name.
 _MEMBER_ALIVE = Check(SERF_HEALTH, "Serf Health Status", PASSING, "Agent alive and reachable")
 
 
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
-
-
 def _port(address: str) -> int:
     port = address.rpartition(":")[2]
     return int(port) if port.isdigit() else 0
 
 
-def _index(index: dict[_Key, dict[_Value, None]], key: _Key, value: _Value, present: bool) -> None:
+def _index[Key, Value](index: dict[Key, dict[Value, None]], key: Key, value: Value, present: bool) -> None:
     """Add ``value`` to the set at ``key``, or remove it."""
     if present:
         index.setdefault(key, {})[value] = None

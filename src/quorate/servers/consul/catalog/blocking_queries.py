@@ -92,7 +92,7 @@ class Lists:
         """Serve one client. ``origin`` is the node by which the list is sorted. Raises HttpError."""
         return _ListQuery(self, request, listing, origin).start()
 
-    def join(self, topics: tuple[Topic, ...], query: "_ListQuery") -> None:
+    def join(self, topics: tuple[Topic, ...], query: _ListQuery) -> None:
         """Add a waiting client. The caller has just read the catalog."""
         if topics not in self._waiting:
             changed = partial(self._changed, topics)
@@ -100,7 +100,7 @@ class Lists:
             self.backend.watches.add(topics, changed)
         self._waiting[topics][1][query] = None
 
-    def leave(self, topics: tuple[Topic, ...], query: "_ListQuery") -> None:
+    def leave(self, topics: tuple[Topic, ...], query: _ListQuery) -> None:
         """Remove a client, if it waits."""
         if topics in self._waiting:
             queries = self._waiting[topics][1]
@@ -108,7 +108,7 @@ class Lists:
             if not queries:
                 self._end_watch(topics)
 
-    def _end_watch(self, topics: tuple[Topic, ...]) -> list["_ListQuery"]:
+    def _end_watch(self, topics: tuple[Topic, ...]) -> list[_ListQuery]:
         changed, queries = self._waiting.pop(topics)
         self.backend.watches.remove(topics, changed)
         return list(queries)
@@ -116,7 +116,7 @@ class Lists:
     def _changed(self, topics: tuple[Topic, ...]) -> None:
         self.backend.backlog.run_steps(_wake(self._end_watch(topics)))
 
-    def request_body(self, query: "_ListQuery", key: CacheKey, version: int, rules: Rules | None) -> None:
+    def request_body(self, query: _ListQuery, key: CacheKey, version: int, rules: Rules | None) -> None:
         """Deliver the body to ``query``, from a build in progress or from a new one."""
         if (key, version) in self._building:
             self._building[key, version].append(query)
@@ -127,7 +127,7 @@ class Lists:
                 self.backend.backlog.run_steps(steps)
                 break
 
-    def _build(self, first: "_ListQuery", key: CacheKey, version: int, rules: Rules | None) -> Iterator[None]:
+    def _build(self, first: _ListQuery, key: CacheKey, version: int, rules: Rules | None) -> Iterator[None]:
         queries = self._building[key, version] = [first]
         steps = build(first.listing, Authorizer(rules=rules), first.has_filter)
         body = None
@@ -149,7 +149,7 @@ class Lists:
                 yield
 
 
-def _wake(queries: Sequence["_ListQuery"]) -> Iterator[None]:
+def _wake(queries: Sequence[_ListQuery]) -> Iterator[None]:
     """Let the queries read again, in steps. Within a step, equal queries share one lookup of their response."""
     responses: _Responses = {}
     for count, query in enumerate(queries, 1):

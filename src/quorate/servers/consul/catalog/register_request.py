@@ -93,7 +93,7 @@ class RegisterRequest(NamedTuple):
     service_checks: Mapping[str, tuple[Check, ...]]
     """The service checks, by service ID."""
 
-    def on_node(self, name: str) -> "RegisterRequest":
+    def on_node(self, name: str) -> RegisterRequest:
         """Return the request with another spelling of its node's name."""
         instance = None if self.instance is None else self.instance._replace(node=name)
         return self._replace(node=self.node._replace(name=name), instance=instance)

@@ -7,13 +7,11 @@ query, so each change would otherwise wake all hosts.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from quorate.servers.consul.catalog.json import checks_of
 from quorate.servers.registry.state.catalog import Catalog
 from quorate.servers.registry.state.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node
-
-_Record = TypeVar("_Record", Instance, Node)
 
 
 class Topic(NamedTuple):
@@ -154,7 +152,7 @@ def _check_topics(node_name: str, changed: list[Check]) -> list[Topic]:
     return [node_checks(node_name), checks_in("any"), *[checks_in(check.status) for check in changed]]
 
 
-def _definition(found: _Record) -> _Record:
+def _definition[Record: (Instance, Node)](found: Record) -> Record:
     """Return the record without its checks, and without the fields that every write changes."""
     return found._replace(checks=(), modified=0, modified_ms=0)
 

@@ -44,7 +44,7 @@ class Value(NamedTuple):
         """Return an error that reads ``SOURCE[:LINE]: KEY: MESSAGE``."""
         return ConfigError(f"{self.key}: {message}", self.source, self.line)
 
-    def children(self, aliases: Mapping[str, str] | None = None) -> "dict[str, Value]":
+    def children(self, aliases: Mapping[str, str] | None = None) -> dict[str, Value]:
         """Return the entries of this block, without those that are null.
 
         If ``aliases`` is given, the keys are converted to lower case, and each alias is replaced by its setting's name.
@@ -65,7 +65,7 @@ class Value(NamedTuple):
                 found[name] = self._replace(key=f"{self.key}.{name}" if self.key else name, value=value, line=line)
         return found
 
-    def typed(self, kind: str) -> "Value":
+    def typed(self, kind: str) -> Value:
         """Return a copy whose value has the type ``kind``. Raises ConfigError, which does not show the value.
 
         A duration stays a string. The items of ``STRINGS`` and ``BLOCKS``, and the values of a ``MAP``, are Values.

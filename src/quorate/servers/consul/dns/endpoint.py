@@ -31,7 +31,7 @@ class DnsEndpoint:
         self._queries = queries
 
     @cached_property
-    def _server(self) -> "DnsServer":
+    def _server(self) -> DnsServer:
         from quorate.servers.consul.dns.server import DnsServer
 
         return DnsServer(self._backend, self._queries)

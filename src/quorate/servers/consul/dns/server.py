@@ -313,7 +313,7 @@ class _Resolution:
         """Answer a reverse (PTR) lookup: return the name of a node with that address, or else of a service."""
         try:
             address = str(ip_address(dns.reversename.to_address(name)))
-        except (dns.exception.DNSException, ValueError):
+        except dns.exception.DNSException, ValueError:
             return None
         backend, allows = self._backend, self._authorizer.allows
         nodes, instances = backend.search("address", address)
@@ -385,7 +385,7 @@ def _name(text: str) -> dns.name.Name | None:
     """Return the DNS name, or None if ``text`` is not a valid one."""
     try:
         return dns.name.Name([*text.rstrip(".").encode().split(b"."), b""])
-    except (dns.exception.DNSException, UnicodeError):
+    except dns.exception.DNSException, UnicodeError:
         return None
 
 

@@ -31,7 +31,7 @@ class DnsTcpServer:
         self.count = 0
         self.shares = AddressLimiter()
 
-    def accept(self) -> "_DnsConnection":
+    def accept(self) -> _DnsConnection:
         """Return the handler for a new connection."""
         return _DnsConnection(self)
 

@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.common.address import is_address, join_host_port
 from quorate.common.net.http import json_body
@@ -43,7 +43,6 @@ _TEXT_MAX: Final = 256
 """The length limit for a node's name, ID and address, and for the IDs of processes and epochs."""
 _PORT_MAX: Final = 65_535
 _OLD_EPOCH: Final = "the node's record has another epoch"
-_Value = TypeVar("_Value")
 _Write = tuple[Item, Record | None, bool]
 """An item, its new record or None, and whether the catalog's tags are kept."""
 
@@ -337,11 +336,11 @@ def _epoch(body: Mapping[str, Any]) -> str:
 def _decode(data: bytes) -> object:
     try:
         return json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _malformed() from None
 
 
-def _typed(value: object, kind: type[_Value]) -> _Value:
+def _typed[Value](value: object, kind: type[Value]) -> Value:
     if not isinstance(value, kind):
         raise _malformed()
     return value

@@ -31,7 +31,7 @@ class BlockingQuery:
         request: Request,
         reader: Callable[[], QueryResult],
         backlog: Backlog | None = None,
-        barrier: "ReadBarrier | None" = None,
+        barrier: ReadBarrier | None = None,
     ) -> None:
         """Parse the request's parameters. Raises HttpError.
 

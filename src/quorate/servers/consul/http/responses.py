@@ -3,7 +3,6 @@
 import json
 import logging
 from collections.abc import Callable
-from typing import TypeVar
 
 from quorate import __version__
 from quorate.common.net.http.message import Pending, Request, Response, error_response
@@ -17,7 +16,6 @@ DEFAULT_DATACENTER = "dc1"
 JSON = "application/json"
 VERSION = f"1.8.7+quorate{__version__}"
 """The version that clients see. The API follows Consul 1.8.7."""
-Value = TypeVar("Value")
 
 
 def json_response(value: object, index: int = 0, leaderless_ms: int = 0, status: int = 200) -> Response:
@@ -57,14 +55,14 @@ def mark_filtered(request: Request, response: Response, hidden: bool) -> Respons
     return Response(response.status, response.body, response.content_type, marked)
 
 
-def respond_later(
+def respond_later[Value](
     start: Callable[[Callable[[Value | HttpError], None]], None], respond: Callable[[Value], Response]
 ) -> Pending:
     """Call ``start``, and build the response from its result with ``respond``. Either may give an HttpError."""
     pending = Pending()
 
     # The annotation is quoted, because evaluating it on each request is slow.
-    def callback(value: "Value | HttpError") -> None:
+    def callback(value: Value | HttpError) -> None:
         try:
             response = value.response() if isinstance(value, HttpError) else respond(value)
         except HttpError as error:

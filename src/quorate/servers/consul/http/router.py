@@ -112,7 +112,7 @@ class Router:
         endpoints: Mapping[str, Endpoint],
         access: AclResolver = ACLS_DISABLED,
         datacenter: str = DEFAULT_DATACENTER,
-        barrier: "ReadBarrier | None" = None,
+        barrier: ReadBarrier | None = None,
     ) -> None:
         self._barrier = barrier
         self.datacenter = datacenter

@@ -102,7 +102,7 @@ def session_meta(lease: StoredLease) -> dict[str, Any] | None:
     """Return the session's fields, or None if the lease is not a session. Store clients can set any metadata."""
     try:
         found = json.loads(lease.meta) if lease.meta.startswith(b"{") else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return found if isinstance(found, dict) and lease_of(str(found.get("ID"))) == lease.id != NO_LEASE else None
 

@@ -80,14 +80,14 @@ class Fields:
         except ValueError as error:
             raise HttpError(400, f"{self._error_prefix}: {error}") from None
 
-    def objects(self, name: str) -> "list[Fields]":
+    def objects(self, name: str) -> list[Fields]:
         """Return a list of objects, which is empty if the field is missing."""
         value = self.value(name)
         if value is not None and not isinstance(value, list):
             raise self.type_error(name, "[]object")
         return [Fields(of_kind(item, self._error_prefix, dict), self._error_prefix) for item in value or []]
 
-    def object(self, name: str) -> "Fields | None":
+    def object(self, name: str) -> Fields | None:
         """Return a nested object, or None."""
         value = self.value(name)
         return None if value is None else Fields(of_kind(value, self._error_prefix, dict), self._error_prefix)
@@ -121,7 +121,7 @@ class Fields:
         )
 
 
-def decode(body: bytes, error_prefix: str, kind: type[Value]) -> Value:
+def decode[Value](body: bytes, error_prefix: str, kind: type[Value]) -> Value:
     """Decode a body of type ``kind``. JSON null gives an empty value. Raises HttpError."""
     if not body.strip():
         raise HttpError(400, f"{error_prefix}: EOF")
@@ -132,7 +132,7 @@ def decode(body: bytes, error_prefix: str, kind: type[Value]) -> Value:
     return kind() if value is None else of_kind(value, error_prefix, kind)
 
 
-def of_kind(value: object, error_prefix: str, kind: type[Value]) -> Value:
+def of_kind[Value](value: object, error_prefix: str, kind: type[Value]) -> Value:
     """Return ``value``, or raise HttpError if it is not of type ``kind``."""
     if not isinstance(value, kind):
         found = _KINDS.get(type(value), "null")

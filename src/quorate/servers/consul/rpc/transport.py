@@ -131,7 +131,7 @@ def _encode(request: Request) -> bytes:
 class _Channel(BaseHandler):
     """One connection, which carries one request at a time."""
 
-    def __init__(self, env: Environment, backlog: Backlog, idle: "dict[_Channel, int]") -> None:
+    def __init__(self, env: Environment, backlog: Backlog, idle: dict[_Channel, int]) -> None:
         self._env = env
         self._backlog = backlog
         self._idle = idle

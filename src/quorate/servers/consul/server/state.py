@@ -3,7 +3,7 @@
 import json
 import shlex
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 from quorate import formats
 from quorate.common.disk import Disk, Done, Remove, Rename, Sync, Write
@@ -15,7 +15,6 @@ FILE: Final = "state.json"
 STORE: Final = "store"
 """The store's data directory, below a directory with the server's ID as its name."""
 _FORMAT: Final = 1
-_Record = TypeVar("_Record")
 
 
 class Contact(NamedTuple):
@@ -43,7 +42,7 @@ class Voter(NamedTuple):
         return PaxosMember(self.store_id, {PEER: peer, "client": client})
 
     @classmethod
-    def of(cls, member: PaxosMember) -> "Voter":
+    def of(cls, member: PaxosMember) -> Voter:
         """Return the voter that ``store_member`` describes."""
         return cls(member.addresses[PEER].partition(":")[0], member.sid)
 
@@ -126,13 +125,13 @@ def encode(record: State | Status) -> bytes:
     return json.dumps({"format": _FORMAT, **_plain(record)}, indent=1).encode() + b"\n"
 
 
-def decode(kind: type[_Record], data: bytes) -> _Record:
+def decode[Record](kind: type[Record], data: bytes) -> Record:
     """Parse the result of ``encode``. Unknown fields are ignored. Raises ValueError."""
     try:
         fields = json.loads(data)
         if fields["format"] != _FORMAT:
             raise ValueError(f"format {fields['format']!r}, expected {_FORMAT}")
-        record: _Record = _typed(kind, fields)
+        record: Record = _typed(kind, fields)
     except (KeyError, TypeError, RecursionError) as error:
         raise ValueError(f"a missing or invalid field: {error}") from None
     return record

@@ -104,7 +104,7 @@ class FetchApi:
     def __init__(
         self,
         env: Environment,
-        config: "ServerConfig",
+        config: ServerConfig,
         replicas: ReplicaManager,
         quotas: ClientQuotaManager,
         thresholds: BusyThresholds,
@@ -151,13 +151,13 @@ class FetchApi:
         if fetch.needs_deadline():
             self.deadlines.add(max(fetch_request.max_wait_ms, 0) * MILLISECOND, fetch)
 
-    def poll_soon(self, fetch: "DelayedFetch") -> None:
+    def poll_soon(self, fetch: DelayedFetch) -> None:
         """Poll a fetch in the next turn of the event loop, together with all others that this turn has woken."""
         if not self._woken:
             self.env.call_soon(partial(self._run_round, self._woken))
         self._woken.append(fetch)
 
-    def _run_round(self, queue: list["DelayedFetch"]) -> None:
+    def _run_round(self, queue: list[DelayedFetch]) -> None:
         """Poll the queued fetches, which share their results."""
         fetches = queue.copy()
         queue.clear()

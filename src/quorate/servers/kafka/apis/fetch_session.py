@@ -59,7 +59,7 @@ class CachedPartition:
         "topic",
     )
 
-    def __init__(self, session: "FetchSession", topic: str | bytes, request_row: FetchPartition) -> None:
+    def __init__(self, session: FetchSession, topic: str | bytes, request_row: FetchPartition) -> None:
         self.session = session
         self.topic = topic
         self.request_row = request_row
@@ -87,7 +87,7 @@ class CachedPartition:
             session.waiting_fetch = None
             waiting.wake()
 
-    def follow(self, replica: "PartitionReplica | None") -> None:
+    def follow(self, replica: PartitionReplica | None) -> None:
         """Register with this replica, and unregister from the previous one."""
         if self.replica is not None:
             self.replica.consumers.pop(self, None)
@@ -214,9 +214,7 @@ class FetchSessionCache:
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def of(
-        self, connection: "RequestChannel", request: FetchRequest, version: int, metadata_offset: int
-    ) -> FetchSession:
+    def of(self, connection: RequestChannel, request: FetchRequest, version: int, metadata_offset: int) -> FetchSession:
         """Return the request's session, updated with its partitions. An earlier fetch of that session ends first.
 
         Raises:
@@ -250,7 +248,7 @@ class FetchSessionCache:
         session.end()
         session.id = 0
 
-    def _new(self, connection: "RequestChannel", epoch: int, by_id: bool) -> FetchSession:
+    def _new(self, connection: RequestChannel, epoch: int, by_id: bool) -> FetchSession:
         """Return the session for a full fetch. Its id is 0 if the client wants no session or the cache is full."""
         id_ = 0 if epoch == FINAL_EPOCH else self._new_id()
         if id_:
@@ -292,7 +290,7 @@ class FetchSessionCache:
             if id_ not in self._sessions:
                 return id_
 
-    def _own(self, session: FetchSession, connection: "RequestChannel") -> None:
+    def _own(self, session: FetchSession, connection: RequestChannel) -> None:
         if session.connection is not None:
             del self._owned[session.connection][session.id]
         session.connection = connection
@@ -302,12 +300,12 @@ class FetchSessionCache:
         if len(owned) > _PER_CONNECTION:
             self._end(next(iter(owned)))
 
-    def _watch(self, connection: "RequestChannel") -> None:
+    def _watch(self, connection: RequestChannel) -> None:
         if connection not in self._owned:
             self._owned[connection] = {}
             connection.close_callbacks[lambda: self._connection_closed(connection)] = None
 
-    def _connection_closed(self, connection: "RequestChannel") -> None:
+    def _connection_closed(self, connection: RequestChannel) -> None:
         for id_ in list(self._owned[connection]):
             self._end(id_)
         del self._owned[connection]

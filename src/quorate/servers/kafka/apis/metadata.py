@@ -57,7 +57,7 @@ class _CachedPartitions:
 class MetadataApis:
     """The handlers that describe the cluster's brokers and topics."""
 
-    def __init__(self, config: "ServerConfig", metadata: MetadataSource, creator: AutoTopicCreationManager) -> None:
+    def __init__(self, config: ServerConfig, metadata: MetadataSource, creator: AutoTopicCreationManager) -> None:
         self._metadata = metadata
         self._image = metadata.image
         self._creator = creator

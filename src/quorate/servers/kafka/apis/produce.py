@@ -88,7 +88,7 @@ class ProduceApi:
         else:
             operation.respond()
 
-    def _continue(self, operation: "_DelayedProduce") -> None:
+    def _continue(self, operation: _DelayedProduce) -> None:
         """Validate and append the request's batches in order, for one slice of time."""
         env, large = self.replicas.env, self._large
         until = env.now() + SLICE
@@ -113,7 +113,7 @@ class ProduceApi:
                 break
         operation.request.connection.defer(partial(self._continue, operation))
 
-    def _validate(self, operation: "_DelayedProduce", batch: ClientBatch, until: int) -> bool:
+    def _validate(self, operation: _DelayedProduce, batch: ClientBatch, until: int) -> bool:
         """Continue an unfinished validation. Return whether it has finished by the time ``until``."""
         while self.replicas.env.now() < until:
             if not batch.step():
@@ -128,7 +128,7 @@ class ProduceApi:
                 operation.validating = None
         return False
 
-    def _append(self, operation: "_DelayedProduce", produced: ProducePartition, until: int) -> bool:
+    def _append(self, operation: _DelayedProduce, produced: ProducePartition, until: int) -> bool:
         """Validate and append one batch. Return False if validation needs another turn. Raises KafkaError."""
         replicas, request, body, seen = self.replicas, operation.request, operation.body, operation.seen
         if body.acks not in _ACKS:
@@ -174,7 +174,7 @@ class ProduceApi:
         return True
 
     def _verify(
-        self, operation: "_DelayedProduce", produced: ProducePartition, replica: PartitionReplica, batch: ClientBatch
+        self, operation: _DelayedProduce, produced: ProducePartition, replica: PartitionReplica, batch: ClientBatch
     ) -> None:
         """Append a transactional batch once the partition is known to be part of the transaction."""
         version = operation.request.header.version

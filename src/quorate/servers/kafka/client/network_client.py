@@ -62,7 +62,7 @@ class NodeConnection(BaseHandler):
         env: Environment,
         address: tuple[str, int],
         client_id: str,
-        on_close: "Callable[[NodeConnection], None]",
+        on_close: Callable[[NodeConnection], None],
         timeout: int,
     ) -> None:
         self.address = address

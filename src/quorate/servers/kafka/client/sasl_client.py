@@ -35,7 +35,7 @@ _salted_password: Final = lru_cache(maxsize=16)(pbkdf2_hmac)
 """RFC 5802 lets a client keep this result, which takes milliseconds to compute."""
 
 
-ClientExchange = Generator[bytes, bytes, None]
+ClientExchange = Generator[bytes, bytes]
 """A generator that yields the client's SASL messages and receives the server's responses.
 
 It raises PermissionError if the server cannot prove that it knows the password.
@@ -94,7 +94,7 @@ def _scram(login: Login, hash_name: str, nonce: str) -> ClientExchange:
     try:
         salt, iterations = b64decode(fields["s"], validate=True), int(fields["i"])
         combined_nonce = fields["r"]
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise PermissionError(f"SCRAM: invalid server-first message: {challenge[:100]!r}") from None
     if not combined_nonce.startswith(nonce):
         raise PermissionError("SCRAM: the server nonce does not start with the client nonce")

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 from logging import getLogger
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
@@ -53,7 +53,7 @@ class BrokerClient:
     def __init__(
         self,
         env: Environment,
-        config: "ServerConfig",
+        config: ServerConfig,
         image: MetadataImage,
         deadlines: Purgatory,
         purpose: str,
@@ -117,10 +117,7 @@ class BrokerClient:
             connection.abort()
 
 
-Task = TypeVar("Task")
-
-
-class RequestBatcher(Generic[Task]):
+class RequestBatcher[Task]:
     """Batches tasks by broker, so that many concurrent tasks cost few requests.
 
     A request has all tasks of one turn of the event loop. At most one request to each broker is in flight, and tasks

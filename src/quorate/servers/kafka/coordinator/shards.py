@@ -1,7 +1,7 @@
 """The shards of a coordinator: one for each partition of its internal topic that this broker leads."""
 
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from quorate.servers.kafka.coordinator.internal_topics import InternalTopic, partition_of
 from quorate.servers.kafka.coordinator.loader import CoordinatorLoader
@@ -26,10 +26,7 @@ class CoordinatorShard(Protocol):
         """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""
 
 
-S = TypeVar("S", bound=CoordinatorShard)
-
-
-class CoordinatorShards(Generic[S]):
+class CoordinatorShards[S: CoordinatorShard]:
     """Creates and closes shards as this broker gains and loses the leadership of their partitions."""
 
     def __init__(

@@ -84,7 +84,7 @@ def read_clean_shutdown(disk: Disk) -> int | None:
         return None
     try:
         return int(json.loads(disk.read(CLEAN_SHUTDOWN))["brokerEpoch"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return -1
 
 

@@ -231,9 +231,7 @@ def seek(log: LogFiles, segment: LogSegment, offset: int, read_bytes: int = 0) -
             return scan
 
 
-def _index(
-    log: LogFiles, segment: LogSegment, relative: int
-) -> Generator[Step, Any, tuple["array[int]", "array[int]"]]:
+def _index(log: LogFiles, segment: LogSegment, relative: int) -> Generator[Step, Any, tuple[array[int], array[int]]]:
     """Return the relative offsets and the positions of index entries, including one near ``relative``."""
     volume = log.volume
     while segment.pending_rewrites:

@@ -273,14 +273,14 @@ class LogSegment:
         self._last_time = max(self._last_time, last_time)
 
 
-def pack_index(offsets: "array[int]", positions: "array[int]") -> bytes:
+def pack_index(offsets: array[int], positions: array[int]) -> bytes:
     pairs = array("i", bytes(8 * len(offsets)))
     pairs[::2] = offsets
     pairs[1::2] = positions
     return _big_endian(pairs).tobytes()
 
 
-def unpack_index(content: bytes) -> "tuple[array[int], array[int]]":
+def unpack_index(content: bytes) -> tuple[array[int], array[int]]:
     """Return the relative offsets and the positions in an offset index."""
     pairs = array("i")
     pairs.frombytes(content[: len(content) // INDEX_ENTRY.size * INDEX_ENTRY.size])
@@ -288,7 +288,7 @@ def unpack_index(content: bytes) -> "tuple[array[int], array[int]]":
     return pairs[::2], pairs[1::2]
 
 
-def _big_endian(values: "array[int]") -> "array[int]":
+def _big_endian(values: array[int]) -> array[int]:
     if sys.byteorder == "little":
         values.byteswap()
     return values

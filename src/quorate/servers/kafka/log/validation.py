@@ -94,7 +94,7 @@ class ClientBatch:
         self._max_timestamp: int | None = None
         """The corrected maximum timestamp for the header, or None if the header is correct."""
         self._error: KafkaError | None = None
-        self._steps: Generator[bool, None, None] | None = None
+        self._steps: Generator[bool] | None = None
         self.decompressed = 0
         """The bytes that an unfinished validation holds: the decompressed records, and the compressor's state."""
         try:
@@ -177,7 +177,7 @@ class ClientBatch:
 
     def _check_records(
         self, where: str, count: int, base_timestamp: int, claimed: int, earliest: int, latest: int
-    ) -> Generator[bool, None, None]:
+    ) -> Generator[bool]:
         """Decompress and check the records, and recompress or renumber them if necessary."""
         settings, codec = self._settings, self._attributes & CODECS
         data: Data = self._view[HEADER_SIZE:]
@@ -286,7 +286,7 @@ class ClientBatch:
             raise _validation_error(errors, invalid_timestamp)
         return newest, misnumbered
 
-    def _rebuild(self, data: Data, codec: int) -> Generator[bool, None, None]:
+    def _rebuild(self, data: Data, codec: int) -> Generator[bool]:
         """Replace the batch's records by ``data``, compressed with ``codec``. ``result`` then completes the header."""
         settings = self._settings
         if codec and len(data) > DECOMPRESSED_MAX:

@@ -32,7 +32,7 @@ logger = getLogger(__name__)
 
 Step = Callable[[Callable[[Any], None]], None]
 """An asynchronous operation. It calls its argument with the result, immediately or later."""
-Steps = Generator[Step, Any, None]
+Steps = Generator[Step, Any]
 Result = TypeVar("Result")
 
 _CACHED_ENTRIES_MAX: Final = 1 << 20
@@ -197,7 +197,7 @@ class Volume:
 
     # ---- steps
 
-    def run(self, steps: Steps) -> "Task":
+    def run(self, steps: Steps) -> Task:
         """Start a task."""
         task = Task(self, steps)
         task.resume(None)

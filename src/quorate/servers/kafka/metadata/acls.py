@@ -105,7 +105,7 @@ class AclTable(MutableMapping[bytes, Acl]):
         self._prefix_lengths: set[int] = set()
         """The lengths of the names of all PREFIXED entries, including deleted ones."""
 
-    def copy(self) -> "AclTable":
+    def copy(self) -> AclTable:
         return AclTable(self._entries)
 
     def __getitem__(self, id_: bytes) -> Acl:

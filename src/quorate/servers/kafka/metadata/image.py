@@ -130,7 +130,7 @@ class MetadataImage:
         self.acls = AclTable()
         """The ACL entries by id. These ids appear only in the metadata log."""
 
-    def copy(self) -> "MetadataImage":
+    def copy(self) -> MetadataImage:
         """Return a copy that can be modified independently."""
         clone = MetadataImage(self.cluster_id)
         clone.offset = self.offset
@@ -149,7 +149,7 @@ class MetadataImage:
         clone.acls = self.acls.copy()
         return clone
 
-    def replace_with(self, other: "MetadataImage") -> None:
+    def replace_with(self, other: MetadataImage) -> None:
         """Take over the contents of ``other``, which must not be used afterwards."""
         vars(self).update(vars(other))
 

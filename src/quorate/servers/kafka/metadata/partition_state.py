@@ -61,5 +61,5 @@ class PartitionState:
         """Return the id of the log directory that holds the broker's replica, or UNASSIGNED."""
         try:
             return self.directories[self.replicas.index(broker)]
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return UNASSIGNED

@@ -35,7 +35,7 @@ class MetadataUpdate(NamedTuple):
         return b"".join([self.position.pack(), len(terms).to_bytes(4), terms, self.body])
 
     @staticmethod
-    def unpack(data: bytes) -> "MetadataUpdate":
+    def unpack(data: bytes) -> MetadataUpdate:
         """Decode an update. Raises RemoteProtocolError."""
         end = _TERMS_AT + int.from_bytes(data[SIZE:_TERMS_AT])
         if len(data) < end:

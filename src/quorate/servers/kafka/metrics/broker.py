@@ -69,7 +69,7 @@ class IdleRatio:
         return self._share
 
 
-def families(broker: "Broker", idle: IdleRatio) -> Iterator[Family | None]:
+def families(broker: Broker, idle: IdleRatio) -> Iterator[Family | None]:
     """Yield the broker's metric families. None marks a unit of work without output, so that a scrape can pause."""
     yield from _topics(broker)
     yield from _replicas(broker)
@@ -87,7 +87,7 @@ def families(broker: "Broker", idle: IdleRatio) -> Iterator[Family | None]:
         yield gauge(name, "Fraction of time in which the event loop is idle, from 0 to 1", share)
 
 
-def _topics(broker: "Broker") -> Iterator[Family]:
+def _topics(broker: Broker) -> Iterator[Family]:
     traffic = broker.replicas.traffic
     topics = [(labels(topic=name), of) for name, of in traffic.topics.items()]
     total = ("", traffic.sum())
@@ -117,11 +117,11 @@ class _Row(NamedTuple):
     """One replica. ``led`` is None if another broker leads it."""
 
     labels: str
-    log: "PartitionLog"
+    log: PartitionLog
     led: _LeaderStats | None
 
 
-def _leader_stats(partition: "Partition") -> _LeaderStats | None:
+def _leader_stats(partition: Partition) -> _LeaderStats | None:
     state = partition.state
     if state is None or not partition.leading:
         return None
@@ -132,7 +132,7 @@ def _leader_stats(partition: "Partition") -> _LeaderStats | None:
     return _LeaderStats(replicas, in_sync, behind, in_sync < minimum, in_sync == minimum, moving)
 
 
-def _replicas(broker: "Broker") -> Iterator[Family | None]:
+def _replicas(broker: Broker) -> Iterator[Family | None]:
     replicas = broker.replicas
     rows = []
     for replica in [*replicas.all.values()]:
@@ -228,7 +228,7 @@ def _requests(times: dict[int, RequestTimes]) -> Iterator[Family]:
     )
 
 
-def _connections(connections: "SocketServer") -> Iterator[Family]:
+def _connections(connections: SocketServer) -> Iterator[Family]:
     prefix = "kafka_server_socket_server_metrics_connection_"
     for name, kind, text, values in (
         ("count", "gauge", "Clients connected", connections.open()),
@@ -238,7 +238,7 @@ def _connections(connections: "SocketServer") -> Iterator[Family]:
         yield Family(f"{prefix}{name}", kind, text, samples)
 
 
-def _groups(broker: "Broker") -> Iterator[Family]:
+def _groups(broker: Broker) -> Iterator[Family]:
     shards = [shard for shard in broker.coordinators.groups.shards.by_partition.values() if shard.loaded]
     states = Counter(group.state for shard in shards for group in shard.groups.values())
     prefix = "kafka_coordinator_group_groupmetadatamanager_num"

@@ -38,7 +38,7 @@ class UncleanElectionCounter:
                     self.count += not delta.is_snapshot
 
 
-def families(node: "KafkaNode", elections: UncleanElectionCounter) -> Iterator[Family]:
+def families(node: KafkaNode, elections: UncleanElectionCounter) -> Iterator[Family]:
     """Yield the metric families of the controller and the metadata quorum."""
     image, leader, own = node.metadata.image, node.metadata.leader, node.config.node_id
     if node.config.controller:

@@ -32,7 +32,7 @@ class MetricsEndpoint:
     has used.
     """
 
-    def __init__(self, node: "KafkaNode", usage: "Callable[[], ProcessUsage]", busy: Callable[[], float]) -> None:
+    def __init__(self, node: KafkaNode, usage: Callable[[], ProcessUsage], busy: Callable[[], float]) -> None:
         self._node = node
         self._usage = usage
         self._idle = broker.IdleRatio(node.env, busy)

@@ -60,7 +60,7 @@ class BrokerTopicMetrics:
         self.replicated_in = 0
         self.replicated_out = 0
 
-    def add(self, other: "BrokerTopicMetrics") -> None:
+    def add(self, other: BrokerTopicMetrics) -> None:
         for name, count in vars(other).items():
             setattr(self, name, getattr(self, name) + count)
 

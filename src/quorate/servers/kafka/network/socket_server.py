@@ -75,7 +75,7 @@ class ClientConnection:
         "unsent",
     )
 
-    def __init__(self, server: "SocketServer", listener: str, principals: SslPrincipalMapper) -> None:
+    def __init__(self, server: SocketServer, listener: str, principals: SslPrincipalMapper) -> None:
         self._server = server
         self._principals = principals
         self.listener = listener

@@ -89,7 +89,7 @@ class BatchHeader:
         self.base_sequence = base_sequence
         self.count = count
 
-    def copy(self) -> "BatchHeader":
+    def copy(self) -> BatchHeader:
         return BatchHeader(
             self.base_offset,
             self.size,

@@ -95,7 +95,7 @@ class _Source:
         self.values[name] = value
         return name
 
-    def function(self, head: str) -> "_Source":
+    def function(self, head: str) -> _Source:
         """Start a new function that shares these global values."""
         inner = _Source()
         inner.values = self.values

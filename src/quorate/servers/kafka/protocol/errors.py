@@ -155,7 +155,7 @@ class ErrorCode(IntEnum):
     CONTROLLER_ID_NOT_REGISTERED = 136
 
     @classmethod
-    def _missing_(cls, value: object) -> "ErrorCode":
+    def _missing_(cls, value: object) -> ErrorCode:
         """Map an unknown code to UNKNOWN_SERVER_ERROR, as Kafka does. The other node may be newer, or faulty."""
         log.warning("unknown error code %r in a response, treated as UNKNOWN_SERVER_ERROR", value)
         return cls.UNKNOWN_SERVER_ERROR

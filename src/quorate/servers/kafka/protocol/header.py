@@ -25,7 +25,7 @@ MAX_TAGS = 1000
 class UnsupportedVersionError(RemoteProtocolError):
     """The request has an unknown version. This closes the connection, unless the request is ApiVersions."""
 
-    def __init__(self, header: "RequestHeader") -> None:
+    def __init__(self, header: RequestHeader) -> None:
         super().__init__(f"{header.api.name} has no version {header.version}")
         self.header = header
 

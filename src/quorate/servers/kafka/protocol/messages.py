@@ -92,7 +92,7 @@ def compile_ahead(name: str, version: int, path: Iterable[str] | None) -> None:
 def _decode(name: str, version: int, data: bytes, at: int, items: int) -> tuple[Message, int]:
     try:
         (message,), at = _decoder(name, version)(data, at, 1, [items])
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         at = len(data) + 1
     except UnicodeDecodeError:
         raise RemoteProtocolError(f"{name} has a string that is not UTF-8") from None

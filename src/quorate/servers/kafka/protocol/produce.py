@@ -100,7 +100,7 @@ def read_produce_request(header: RequestHeader, frame: bytes, at: int) -> Produc
     """Decode the request body that starts at ``at``. Raises RemoteProtocolError."""
     try:
         return (_read_flexible if header.flexible else _read_plain)(header.version, frame, at)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         raise RemoteProtocolError(f"Produce version {header.version} is truncated: {len(frame)} bytes") from None
     except UnicodeDecodeError:
         raise RemoteProtocolError("Produce has a string that is not UTF-8") from None

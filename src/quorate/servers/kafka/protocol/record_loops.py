@@ -177,7 +177,7 @@ def check_records(
                     return (at, index + 1, headers_read, lowest, highest) if at == end else declined
             if at != end:
                 return declined
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return declined
     return at, stop, headers_read, lowest, highest
 

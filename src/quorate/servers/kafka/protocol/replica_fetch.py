@@ -94,7 +94,7 @@ def read_request(frame: bytes, at: int) -> ReplicaFetch:
         topics, at = _read_topics(frame, at + _REQUEST.size, _REQUEST_ROW)
         forgotten, at = _read_topics(frame, at, _I32)
         tags, replica_id, broker_epoch = _REQUEST_END.unpack(frame[at:])
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         tags = b""
     if tags != _REPLICA_STATE:
         raise RemoteProtocolError(f"a follower's Fetch of {len(frame)} bytes is truncated or has unexpected fields")
@@ -121,7 +121,7 @@ def _read_topics(frame: bytes, at: int, row: Struct) -> tuple[list[tuple[bytes, 
     return topics, at
 
 
-def write_response(
+def write_response[Range: Sized](
     correlation_id: int, error_code: int, session_id: int, topics: Mapping[bytes, Sequence[SentRow[Range]]]
 ) -> list[bytes | Range]:
     """Encode the response as the parts of a frame with its length. Everything between file ranges is one part."""
@@ -180,7 +180,7 @@ def read_response(frame: bytes) -> tuple[int, int, list[ReceivedRow]]:
                 rows.append(((topic, partition), code, high_watermark, log_start, diverging, records))
             at = skip_tags(frame, at)
         skip_tags(frame, at)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         raise RemoteProtocolError(
             f"the leader's Fetch response of {len(frame)} bytes is truncated or has unexpected fields"
         ) from None

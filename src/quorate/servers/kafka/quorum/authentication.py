@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 
-def restricts_access(config: "ServerConfig") -> bool:
+def restricts_access(config: ServerConfig) -> bool:
     """Return whether the controller listener must check more than TLS does."""
     listener = config.controller_listeners[0]
     maps_principals = listener.protocol == "SSL" and config.security.get(listener.name, "ssl.principal.mapping.rules")
@@ -44,7 +44,7 @@ class AuthenticatingEnvironment(DelegatingEnvironment):
     Everything else is delegated to ``env``. ``watch`` must be called before the first connection arrives.
     """
 
-    def __init__(self, env: Environment, config: "ServerConfig") -> None:
+    def __init__(self, env: Environment, config: ServerConfig) -> None:
         super().__init__(env)
         self._config = config
         self._requires_sasl = config.controller_listeners[0].protocol.startswith("SASL")

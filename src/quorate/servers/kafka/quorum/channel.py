@@ -55,7 +55,7 @@ class ControllerChannel:
         node: int,
         voters: Mapping[int, tuple[str, int]],
         leader: Callable[[], int],
-        own: "QuorumController | None",
+        own: QuorumController | None,
         catch_up: Callable[[NodeConnection, Callable[[], None]], None],
     ) -> None:
         self._env = env

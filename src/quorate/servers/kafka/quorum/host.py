@@ -52,7 +52,7 @@ class ControllerHost(Host):
         env: Environment,
         journal_disk: Disk,
         snapshot_disk: Disk,
-        config: "ServerConfig",
+        config: ServerConfig,
         cluster_id: str,
         settings: HostSettings,
         factory: ServiceFactory,
@@ -164,13 +164,13 @@ def address_of(member: PaxosMember) -> Address:
     return split_host_port(member.addresses[PEER])
 
 
-def restore_advice(config: "ServerConfig") -> str:
+def restore_advice(config: ServerConfig) -> str:
     """Return the clause that tells how to give this controller the metadata of other nodes."""
     return f"run `{config.command('restore kafka-controller')} --from FOLDER...` with each broker's {FOLDER}"
 
 
 def host_settings(
-    config: "ServerConfig", cluster_id: str, folder: str, directory: bytes, initial: Mapping[int, Voter] | None = None
+    config: ServerConfig, cluster_id: str, folder: str, directory: bytes, initial: Mapping[int, Voter] | None = None
 ) -> HostSettings:
     """Return the settings for the log in ``folder``.
 

@@ -55,7 +55,7 @@ class ImportCheck:
     """A ``MetadataListener`` that ends the state *waiting* of a controller with the copy ``own``."""
 
     def __init__(
-        self, own: KraftMetadata, quorum_epoch: int, config: "ServerConfig", disk: Disk, failed: Callable[[str], None]
+        self, own: KraftMetadata, quorum_epoch: int, config: ServerConfig, disk: Disk, failed: Callable[[str], None]
     ) -> None:
         self._own: KraftMetadata | None = own
         self._quorum_epoch = quorum_epoch

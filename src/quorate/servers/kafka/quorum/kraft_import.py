@@ -96,7 +96,7 @@ def quorum_epoch(disk: Disk) -> int:
     return 0 if found is None else min(int(found[1]), _EPOCH_MAX)
 
 
-def conflict(own: KraftMetadata | None, image: MetadataImage, config: "ServerConfig") -> str | None:
+def conflict(own: KraftMetadata | None, image: MetadataImage, config: ServerConfig) -> str | None:
     """Return a message if ``image`` does not continue the history of this node's copy, and otherwise None.
 
     A majority voted for the leader of the copy's last epoch, and an import takes its epoch from a majority. So a higher

@@ -37,7 +37,7 @@ class ControllerApis:
     """The handlers of the controller listener. ``accept()`` returns a connection handler for ``Environment.listen``."""
 
     def __init__(
-        self, env: Environment, config: "ServerConfig", service: QuorumController, controllers: ControllerClient
+        self, env: Environment, config: ServerConfig, service: QuorumController, controllers: ControllerClient
     ) -> None:
         self._service = service
         self.dispatcher = Dispatcher(None, service.image, SUPPORTED)

@@ -57,7 +57,7 @@ class ControllerMember:
         self,
         env: Environment,
         disks: Callable[[str], Disk],
-        config: "ServerConfig",
+        config: ServerConfig,
         cluster_id: str,
         directory: bytes,
         failed: Callable[[str], None],

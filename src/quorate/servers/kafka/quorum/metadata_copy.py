@@ -51,7 +51,7 @@ class StoredCopy(NamedTuple):
     updates: list[MetadataUpdate]
 
     @staticmethod
-    def unpack(data: bytes, path: str) -> "StoredCopy":
+    def unpack(data: bytes, path: str) -> StoredCopy:
         """Decode the file at ``path``. Raises CorruptionError or NewerFormatError."""
         formats.check_first_line(path, data)
         frames: dict[bytes, list[bytes]] = {}

@@ -44,7 +44,7 @@ class MetadataObserver:
     def __init__(
         self,
         env: Environment,
-        config: "ServerConfig",
+        config: ServerConfig,
         cluster_id: str,
         stored: Iterable[MetadataPosition],
         copy: MetadataCopy,
@@ -169,7 +169,7 @@ class MetadataObserver:
 
     def _is_denied(self, response: Message) -> bool:
         """Return whether the controller has denied a fetch. If so, disconnect, which tries the next after a pause."""
-        was_denied, self._denied = self._denied, response["error_code"] == ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+        was_denied, self._denied = self._denied, int(response["error_code"]) == ErrorCode.CLUSTER_AUTHORIZATION_FAILED
         if self._denied and self._link is not None:
             if not was_denied:
                 log.warning(

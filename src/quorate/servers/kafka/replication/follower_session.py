@@ -55,7 +55,7 @@ _Row = SentRow[FileSlice]
 class FollowerSessions:
     """The handler of Fetch requests that have a replica id."""
 
-    def __init__(self, config: "ServerConfig", replicas: ReplicaManager) -> None:
+    def __init__(self, config: ServerConfig, replicas: ReplicaManager) -> None:
         self._replicas = replicas
         self._eager = config.get("replica.selector.class") == RACK_AWARE_SELECTOR
         self._refresh_interval: int = config.get("replica.lag.time.max.ms") * MILLISECOND // 6
@@ -101,7 +101,7 @@ class _FollowedPartition:
         "session",
     )
 
-    def __init__(self, session: "FollowerSession", key: Key, position: RequestRow) -> None:
+    def __init__(self, session: FollowerSession, key: Key, position: RequestRow) -> None:
         self.session = session
         self.key = key
         self.position = position

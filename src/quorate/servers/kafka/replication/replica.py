@@ -78,12 +78,12 @@ class ReplicaHost(Protocol):
     deadlines: Purgatory
     stopped: bool
     safeguards: bool
-    stored: Callable[["PartitionReplica"], None]
+    stored: Callable[[PartitionReplica], None]
     recovered: Callable[[], None]
 
-    def propose(self, replica: "PartitionReplica", proposal: ProposeIsr) -> None: ...
+    def propose(self, replica: PartitionReplica, proposal: ProposeIsr) -> None: ...
 
-    def replace_log(self, replica: "PartitionReplica") -> None: ...
+    def replace_log(self, replica: PartitionReplica) -> None: ...
 
 
 class _Write:
@@ -161,7 +161,7 @@ class PartitionReplica:
         self._suspended: _Suspended | None = None
         log.tasks.subscribe(self.stored, self.tick)
 
-    def current(self) -> "PartitionReplica":
+    def current(self) -> PartitionReplica:
         """Return this replica, or its latest successor. Code that has waited for a response must continue there."""
         replica = self
         while replica.successor is not None:
@@ -358,7 +358,7 @@ class PartitionReplica:
             waiting.clear()
             waiting += own
 
-    def resume(self, successor: "PartitionReplica | None") -> None:
+    def resume(self, successor: PartitionReplica | None) -> None:
         """Pass the held writes to the replica of the copy, which leads in the same epoch. With None, they fail."""
         held, self._suspended = self._suspended, None
         assert held is not None

@@ -68,7 +68,7 @@ class _PartitionFetchState:
 class ReplicaFetcherManager:
     """Keeps one fetcher for each leader. The replica manager reports every replica whose role changes."""
 
-    def __init__(self, env: Environment, config: "ServerConfig", replicas: ReplicaManager) -> None:
+    def __init__(self, env: Environment, config: ServerConfig, replicas: ReplicaManager) -> None:
         self.env = env
         self.replicas = replicas
         self.listener = config.inter_broker_listener
@@ -107,7 +107,7 @@ class ReplicaFetcherManager:
         if fetcher is not None:
             fetcher.stored(replica)
 
-    def idle(self, fetcher: "ReplicaFetcher") -> None:
+    def idle(self, fetcher: ReplicaFetcher) -> None:
         """Remove a fetcher that has no partitions left."""
         if self._by_leader.get(fetcher.leader) is fetcher:
             del self._by_leader[fetcher.leader]

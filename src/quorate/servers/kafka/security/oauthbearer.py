@@ -160,7 +160,7 @@ class JwksValidator:
                     audience=list(expected.audience) or None,
                     issuer=expected.issuer or None,
                 )
-            except (jwt.InvalidSignatureError, jwt.InvalidAlgorithmError, jwt.InvalidKeyError):
+            except jwt.InvalidSignatureError, jwt.InvalidAlgorithmError, jwt.InvalidKeyError:
                 continue
             return found
         raise TokenError("the token is not signed by any of the issuer's keys")
@@ -189,7 +189,7 @@ def _identity(user: str, expires: float) -> Identity:
 def _decoded(part: str) -> dict[str, Any]:
     try:
         found = json.loads(urlsafe_b64decode(part + "=" * (-len(part) % 4)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         found = None
     if not isinstance(found, dict):
         raise TokenError("the token does not consist of base64-encoded JSON objects")

@@ -39,7 +39,7 @@ class SslPrincipalMapper:
             return ANONYMOUS
         try:
             owner = subject(certificate)
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return "User:"
         for pattern, replacement, case in self._rules:
             match = pattern.fullmatch(owner)

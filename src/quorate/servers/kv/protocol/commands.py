@@ -236,7 +236,7 @@ def batch_of(payload: bytes) -> list[Command]:
     return found
 
 
-def parts_of(put: Put) -> "Parts":
+def parts_of(put: Put) -> Parts:
     """Return a fast-path put in the form that ``commit_of`` returns."""
     key, value, flags, options, condition, number = put
     conditions = [Condition(condition, key, number)] if condition else []

@@ -43,7 +43,7 @@ class StoredItem:
         self.lock_index = lock_index
         self.holder = holder
 
-    def same_as(self, other: "StoredItem") -> bool:
+    def same_as(self, other: StoredItem) -> bool:
         """Return True if the two items differ at most in their versions and revisions."""
         return (
             self.value == other.value

@@ -122,7 +122,7 @@ class AdminApi:
                 chunk_request,
                 lambda chunk: pending.respond(Response(200, b"".join(chunk), "application/octet-stream")),
             )
-        except (ValueError, struct.error):
+        except ValueError, struct.error:
             return error_response(400, "expected index=NUMBER&offset=NUMBER")
         except RemoteProtocolError as error:
             return error_response(400, str(error))
@@ -139,7 +139,7 @@ class AdminApi:
         try:
             addresses = json_body.loads(request.body)
             valid = isinstance(addresses, dict) and PEER in addresses and set(addresses) <= set(ADDRESS_NAMES)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             valid = False
         if not valid or not all(is_host_port(value) for value in addresses.values()):
             return error_response(400, f'expected an object of addresses: {{"{PEER}": "host:port", …}}')

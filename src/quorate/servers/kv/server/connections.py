@@ -54,20 +54,20 @@ class Connections:
         """The connections whose clients are not reading, with the bytes that were queued at the last sweep."""
         self._sweep: Timer | None = None
 
-    def opened(self, connection: "ClientConnection") -> None:
+    def opened(self, connection: ClientConnection) -> None:
         self._connections[connection] = None
         if self._sweep is None:
             self._schedule_sweep()
 
-    def gone(self, connection: "ClientConnection") -> None:
+    def gone(self, connection: ClientConnection) -> None:
         self._connections.pop(connection, None)
         self._dirty.pop(connection, None)
         self.resumed(connection)
 
-    def stalled(self, connection: "ClientConnection") -> None:
+    def stalled(self, connection: ClientConnection) -> None:
         self._stalled[connection] = -1
 
-    def resumed(self, connection: "ClientConnection") -> None:
+    def resumed(self, connection: ClientConnection) -> None:
         if self._stalled.pop(connection, None) is not None:
             self.backlog.unread(connection, 0)
 
@@ -89,7 +89,7 @@ class Connections:
         if self._connections:
             self._schedule_sweep()
 
-    def touch(self, connection: "ClientConnection") -> None:
+    def touch(self, connection: ClientConnection) -> None:
         """Schedule a flush of the connection."""
         self._dirty[connection] = None
         if not self._scheduled:

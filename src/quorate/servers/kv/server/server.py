@@ -60,7 +60,7 @@ class KvServer(Connections):
         self.keys = keys
         self.key_file = key_file
 
-    def accept(self) -> "RequestHandler":
+    def accept(self) -> RequestHandler:
         return RequestHandler(self)
 
     def status(self) -> dict[str, Any]:

@@ -289,7 +289,7 @@ class KvStateMachine:
         self._install(view)
         return pack_done(store.revision, numbers, items)
 
-    def _conflicts(self, conditions: list[Condition], writes: list[Write], view: "_View") -> list[KeyConflict]:
+    def _conflicts(self, conditions: list[Condition], writes: list[Write], view: _View) -> list[KeyConflict]:
         """Return the conditions and lock operations of a commit that fail."""
         conflicts: list[KeyConflict] = []
         for part, condition in enumerate(conditions):
@@ -462,7 +462,7 @@ class KvStateMachine:
     def _free(self, write: Write, holder: int) -> bool:
         return holder == write.lease or (holder == 0 and write.key not in self.delays)
 
-    def _conflict(self, part: int, condition: Condition, view: "_View") -> KeyConflict | None:
+    def _conflict(self, part: int, condition: Condition, view: _View) -> KeyConflict | None:
         kind = condition.kind
         if kind == UNCHANGED:
             changed = self.store.changed_after(condition.key, condition.value, condition.number)
@@ -490,7 +490,7 @@ class KvStateMachine:
             holds = (item.holder if item is not None else 0) == condition.number
         return None if holds else _conflicting(part, condition.key, item)
 
-    def _write(self, writes: list[Write], view: "_View") -> list[int]:
+    def _write(self, writes: list[Write], view: _View) -> list[int]:
         """Apply the writes to the view at the next revision, and return their results in order."""
         revision = self.store.revision + 1
         numbers: list[int] = []
@@ -518,7 +518,7 @@ class KvStateMachine:
                 numbers.append(item.version)
         return numbers
 
-    def _install(self, view: "_View") -> None:
+    def _install(self, view: _View) -> None:
         """Make the view's changes, if there are any, the store's next revision."""
         store = self.store
         if not view.changed:
@@ -603,7 +603,7 @@ class KvStateMachine:
                     self.tables.delete(lease_row(id_), revision)
         return pack_done(store.revision, [gone])
 
-    def _end_leases(self, ids: Iterable[int], view: "_View") -> None:
+    def _end_leases(self, ids: Iterable[int], view: _View) -> None:
         """Release the locks and delete the keys that the leases have in the view, at the next revision."""
         revision = self.store.revision + 1
         written = list(view.changed)

@@ -578,7 +578,7 @@ def _is_blank(data: bytes) -> bool:
 def _fields(data: bytes) -> dict[str, Any] | None:
     try:
         found = json_body.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return found if isinstance(found, dict) else None
 

@@ -2,7 +2,6 @@
 
 import heapq
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
 
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND
@@ -12,10 +11,8 @@ _TICK_INTERVAL = 250 * MILLISECOND
 _PAUSE_THRESHOLD = 50 * MILLISECOND
 """A timer that fires later than this means that the process was paused, and heartbeats may be waiting unread."""
 
-Item = TypeVar("Item", bound=Hashable)
 
-
-class Deadlines(Generic[Item]):
+class Deadlines[Item: Hashable]:
     """Calls ``due`` with each item when its deadline passes. Times are nanoseconds on the environment's clock.
 
     Only time in which the process runs counts. A pause postpones all deadlines by its length, minus at most one

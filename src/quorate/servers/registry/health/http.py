@@ -83,7 +83,7 @@ class HttpCheck:
         try:
             parts = urlsplit(url)
             address = parts.hostname or "", parts.port or _PORTS[parts.scheme]
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             address = "", 0
         if not address[0] or parts.scheme not in _PORTS:
             # The output omits the URL, because a password cannot be found reliably in an invalid one.

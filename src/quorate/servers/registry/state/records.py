@@ -7,7 +7,7 @@ only one API uses is in ``extra`` under that API's name, so each API returns wha
 import json
 import re
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 from urllib.parse import quote, unquote
 
 from quorate.errors import QuorateError
@@ -144,7 +144,7 @@ class Instance(NamedTuple):
         """Return the check with this ID, or None."""
         return next((check for check in self.checks if check.id == id), None)
 
-    def with_check(self, check: Check) -> "Instance":
+    def with_check(self, check: Check) -> Instance:
         """Return a copy in which ``check`` replaces the check with its ID, or is appended."""
         return self._replace(checks=_with(self.checks, check))
 
@@ -180,13 +180,12 @@ class Node(NamedTuple):
         """Return the check with this ID, or None."""
         return next((check for check in self.checks if check.id == id), None)
 
-    def with_check(self, check: Check) -> "Node":
+    def with_check(self, check: Check) -> Node:
         """Return a copy in which ``check`` replaces the check with its ID, or is appended."""
         return self._replace(checks=_with(self.checks, check))
 
 
 Record = Instance | Node
-_Record = TypeVar("_Record", bound=Record)
 
 
 def node_key(name: str) -> Key:
@@ -204,10 +203,10 @@ def is_copy(instance: Instance) -> bool:
     return instance.source in (CURATOR, EUREKA)
 
 
-def without_check(before: _Record, check: str) -> _Record:
+def without_check[R: Record](before: R, check: str) -> R:
     """Return the record without the check that has this ID, ignoring case."""
     kept = tuple(found for found in before.checks if found.id.lower() != check.lower())
-    return cast("_Record", before._replace(checks=kept))
+    return cast("R", before._replace(checks=kept))
 
 
 def find_check(record: Record, id_: str) -> Check | None:

@@ -51,7 +51,7 @@ class Table(NamedTuple):
     unique: Callable[[Document], str] = lambda document: ""
 
     @property
-    def by_unique(self) -> "Table":
+    def by_unique(self) -> Table:
         """The table that maps the unique values to documents with the field ``Key``."""
         return Table(f"{self.name}.unique")
 

@@ -45,7 +45,7 @@ class Snapshot(NamedTuple):
         return _SNAPSHOT.pack(self.last, self.version, len(voters), len(self.value)) + voters + self.value
 
     @classmethod
-    def unpack(cls, data: bytes) -> "Snapshot":
+    def unpack(cls, data: bytes) -> Snapshot:
         """Decode a snapshot. Raises RemoteProtocolError."""
         if len(data) < _SNAPSHOT.size:
             raise RemoteProtocolError(f"a snapshot of {len(data)} bytes is shorter than its header")
@@ -79,7 +79,7 @@ class AgreementState(NamedTuple):
         return b2a_base64(data + _CHECKSUM.pack(crc32(data)), newline=False).decode()
 
     @classmethod
-    def decode(cls, text: str) -> "AgreementState":
+    def decode(cls, text: str) -> AgreementState:
         """Decode the value of the line. Raises ValueError or NewerFormatError."""
         try:
             data = a2b_base64(text)

@@ -128,7 +128,7 @@ class Instance:
     """The fields that masters, replicas and sentinels have in common."""
 
     def __init__(
-        self, kind: str, name: str, address: Endpoint, link: "InstanceLink", now: int, down_after_ms: int
+        self, kind: str, name: str, address: Endpoint, link: InstanceLink, now: int, down_after_ms: int
     ) -> None:
         self.kind = kind
         self.is_sentinel = kind == SENTINEL
@@ -206,7 +206,7 @@ _FLAG_NAMES = (
 class RedisReplica(Instance):
     """A replica of ``master``."""
 
-    def __init__(self, master: "Master", address: Endpoint, link: "InstanceLink", now: int) -> None:
+    def __init__(self, master: Master, address: Endpoint, link: InstanceLink, now: int) -> None:
         super().__init__(SLAVE, f"{address.ip}:{address.port}", address, link, now, master.down_after_ms)
         self.master = master
         self.replica_report = NO_REPORT
@@ -264,7 +264,7 @@ class RedisReplica(Instance):
 class Sentinel(Instance):
     """Another sentinel that monitors ``master``."""
 
-    def __init__(self, master: "Master", runid: str, address: Endpoint, link: "InstanceLink", now: int) -> None:
+    def __init__(self, master: Master, runid: str, address: Endpoint, link: InstanceLink, now: int) -> None:
         super().__init__(SENTINEL, runid, address, link, now, master.down_after_ms)
         self.master = master
         self.runid = runid
@@ -292,7 +292,7 @@ class Sentinel(Instance):
 class Master(Instance):
     """A monitored master with its replicas, its other sentinels and its failover state."""
 
-    def __init__(self, config: MasterConfig, address: Endpoint, link: "InstanceLink", now: int) -> None:
+    def __init__(self, config: MasterConfig, address: Endpoint, link: InstanceLink, now: int) -> None:
         super().__init__(MASTER, config.name, address, link, now, config.down_after_ms)
         self.config = config
         """The settings (quorum, failover-timeout, parallel-syncs, scripts, passwords). They are read at each use."""

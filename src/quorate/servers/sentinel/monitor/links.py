@@ -12,7 +12,7 @@ All masters share one link to each other sentinel, so a thousand masters do not 
 
 from collections import deque
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from quorate.common.address import is_address
 from quorate.common.environment import BaseHandler, Connection, Environment, Timer
@@ -58,35 +58,32 @@ class LinkUser(Protocol):
     def master_config(self) -> MasterConfig: ...
 
 
-User = TypeVar("User", bound=LinkUser)
-
-
-class LinkOwner(Protocol[User]):
+class LinkOwner[User: LinkUser](Protocol):
     """The object that schedules a link and receives its events."""
 
-    def opened(self, link: "Link[User]") -> None:
+    def opened(self, link: Link[User]) -> None:
         """Commands can now be sent. The authentication is already on its way."""
 
-    def lost(self, link: "Link[User]", reason: str) -> None:
+    def lost(self, link: Link[User], reason: str) -> None:
         """A connection closed or could not be opened."""
 
-    def hello_received(self, link: "Link[User]", payload: bytes) -> None:
+    def hello_received(self, link: Link[User], payload: bytes) -> None:
         """A hello arrived on the subscription."""
 
-    def watch(self, link: "Link[User]", delay: int = 0) -> None:
+    def watch(self, link: Link[User], delay: int = 0) -> None:
         """Call ``link.open`` in ``delay`` nanoseconds."""
 
-    def arm(self, link: "Link[User]") -> None:
+    def arm(self, link: Link[User]) -> None:
         """Set the link's timer to its next deadline."""
 
     def remove_if_duplicate(self, instance: User) -> bool:
         """Handle the first resolution of an instance's host name. Return True if the instance was removed."""
 
 
-class LinkConnection(BaseHandler, Generic[User]):
+class LinkConnection[User: LinkUser](BaseHandler):
     """One connection of a link. Replies arrive in the order of the requests."""
 
-    def __init__(self, link: "Link[User]", subscribing: bool) -> None:
+    def __init__(self, link: Link[User], subscribing: bool) -> None:
         self._link = link
         self._subscribing = subscribing
         self._connection: Connection | None = None
@@ -157,7 +154,7 @@ class LinkConnection(BaseHandler, Generic[User]):
                 reply(LOST)
 
 
-class Link(Generic[User]):
+class Link[User: LinkUser]:
     """The connections and PING state of one server. Times are nanoseconds of ``Environment.now()``, or 0 for never."""
 
     def __init__(

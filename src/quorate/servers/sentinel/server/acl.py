@@ -68,7 +68,7 @@ class Selector:
         if all_channels:
             self.apply("allchannels")
 
-    def copy(self) -> "Selector":
+    def copy(self) -> Selector:
         other = Selector()
         other.allowed = set(self.allowed)
         other.first_arguments = {name: list(words) for name, words in self.first_arguments.items()}
@@ -240,7 +240,7 @@ class User:
         self.selectors = [Selector(all_channels)]
         """The selectors. The first is the root selector, with the rules outside parentheses."""
 
-    def copy(self) -> "User":
+    def copy(self) -> User:
         other = copy.copy(self)
         other.passwords = dict(self.passwords)
         other.selectors = [selector.copy() for selector in self.selectors]

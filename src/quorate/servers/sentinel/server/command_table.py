@@ -316,7 +316,7 @@ _MARKS = {"?": "optional", "+": "multiple", "*": "multiple_token"}
 class Argument:
     """One argument, as COMMAND DOCS describes it. ``kind`` is its ``type`` there."""
 
-    def __init__(self, name: str, kind: str, token: str, flags: list[str], since: str, inner: "list[Argument]") -> None:
+    def __init__(self, name: str, kind: str, token: str, flags: list[str], since: str, inner: list[Argument]) -> None:
         self.name = name
         self.kind = kind
         self.token = token

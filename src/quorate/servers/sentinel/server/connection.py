@@ -60,7 +60,7 @@ class Tracking:
 class Client:
     """One client connection. It implements ``common.environment.Handler`` and ``pubsub.Subscriber``."""
 
-    def __init__(self, server: "SentinelServer") -> None:
+    def __init__(self, server: SentinelServer) -> None:
         self.server = server
         self._connection: Connection | None = None
         self._requests = RequestParser()

@@ -141,7 +141,7 @@ class PrivilegedCommands:
         if scheme == "x509" and scheme in settings.logins.schemes and request.certificate:
             try:
                 return certificate_identities(request.certificate, settings)
-            except (ValueError, IndexError):
+            except ValueError, IndexError:
                 return ()
         return authenticate(scheme, credentials[0].encode("latin-1") if credentials else None, settings) or ()
 
@@ -291,7 +291,7 @@ class PrivilegedCommands:
             raise _CommandError(HTTPStatus.BAD_REQUEST, "Missing required field: percentage")
         try:
             percentage = int(fields["percentage"])
-        except (ValueError, TypeError, OverflowError):
+        except ValueError, TypeError, OverflowError:
             percentage = -1
         if not 0 <= percentage <= 100:
             raise _CommandError(HTTPStatus.BAD_REQUEST, "Percentage must be between 0 and 100")

@@ -662,7 +662,7 @@ class _Parser:
                 if key in self.seen:
                     self.ignore("it applies only with SASL for clients", self.seen[key])
 
-    def port_with_tls(self, kind: "_TlsKeys", enabled: bool) -> TlsSettings | None:
+    def port_with_tls(self, kind: _TlsKeys, enabled: bool) -> TlsSettings | None:
         settings = [
             setting for setting in self.tls_settings if setting.key in kind.supported or setting.key in kind.unsupported
         ]

@@ -176,7 +176,7 @@ class Multi:
     __slots__ = ("parts",)
     op = Op.MULTI
 
-    def __init__(self, parts: "list[Record]") -> None:
+    def __init__(self, parts: list[Record]) -> None:
         self.parts = parts
 
     def write(self, out: BytesWriter) -> None:

@@ -164,11 +164,11 @@ class ConnectionServer(ABC):
         """Whether more requests are outstanding than globalOutstandingLimit allows."""
 
     @abstractmethod
-    def admit(self, connection: "ClientConnection") -> str | None:
+    def admit(self, connection: ClientConnection) -> str | None:
         """Register a new connection. Return the reason to reject it, or None."""
 
     @abstractmethod
-    def remove_connection(self, connection: "ClientConnection") -> None:
+    def remove_connection(self, connection: ClientConnection) -> None:
         """Forget a closed connection and its watches."""
 
     @abstractmethod
@@ -176,27 +176,27 @@ class ConnectionServer(ABC):
         """Call ``callback`` in a later iteration of the event loop."""
 
     @abstractmethod
-    def throttle(self, connection: "ClientConnection") -> None:
+    def throttle(self, connection: ClientConnection) -> None:
         """Stop reading from the connection until fewer requests are outstanding."""
 
     @abstractmethod
-    def touch(self, connection: "ClientConnection") -> None:
+    def touch(self, connection: ClientConnection) -> None:
         """Record activity of the connection's session."""
 
     @abstractmethod
-    def create_session(self, connection: "ClientConnection") -> None:
+    def create_session(self, connection: ClientConnection) -> None:
         """Create a new session for the connection."""
 
     @abstractmethod
-    def reopen_session(self, connection: "ClientConnection") -> None:
+    def reopen_session(self, connection: ClientConnection) -> None:
         """Attach the connection to its existing session."""
 
     @abstractmethod
-    def submit(self, connection: "ClientConnection", cxid: int, op: int, body: bytes) -> None:
+    def submit(self, connection: ClientConnection, cxid: int, op: int, body: bytes) -> None:
         """Pass a write or a sync to the leader."""
 
     @abstractmethod
-    def flush_later(self, connection: "ClientConnection") -> None:
+    def flush_later(self, connection: ClientConnection) -> None:
         """Flush the connection at the end of the batch."""
 
 

@@ -29,7 +29,7 @@ def creates_ephemeral(op: int, body: bytes) -> bool:
         if op == _CREATE or op == _CREATE2:
             return _is_ephemeral(read_create(body, 0)[3])
         return op == _MULTI and any(_is_ephemeral(part.flags) for part in read_multi(body))
-    except (RequestError, RemoteProtocolError, struct.error):
+    except RequestError, RemoteProtocolError, struct.error:
         return False
 
 

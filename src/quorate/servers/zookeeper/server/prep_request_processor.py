@@ -161,7 +161,7 @@ class PrepRequestProcessor:
                 digest = self._digest
         except RequestError as error:
             record = Error(error.code)
-        except (struct.error, RemoteProtocolError):
+        except struct.error, RemoteProtocolError:
             record = Error(Code.MARSHALLING_ERROR)
         return Txn(request.session, request.cxid, zxid, time_ms, record, digest)
 

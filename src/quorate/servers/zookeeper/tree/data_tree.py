@@ -108,7 +108,7 @@ class TxnResult:
         code: int = 0,
         path: str | None = None,
         stat: bytes | None = None,
-        parts: "list[TxnResult] | None" = None,
+        parts: list[TxnResult] | None = None,
     ) -> None:
         self.code = code
         self.path = path

@@ -243,7 +243,7 @@ class Client:
                 return (
                     yield from with_timeout(_ANY_BROKER_TIMEOUT / SECOND, self._request(address, api, version, message))
                 )
-            except (ConnectionBrokenError, StepTimeoutError):
+            except ConnectionBrokenError, StepTimeoutError:
                 continue
         return (yield from self._request(last, api, version, message))
 
@@ -506,7 +506,7 @@ def _retrying(attempt: Callable[[], Flow[Value]], until: float) -> Flow[Value]:
     while True:
         try:
             return (yield from attempt())
-        except (RetriableError, ConnectionBrokenError):
+        except RetriableError, ConnectionBrokenError:
             pause = next_backoff(pause)
             if now() + pause > until:
                 raise

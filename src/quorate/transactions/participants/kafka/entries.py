@@ -103,7 +103,7 @@ class IdEntry(NamedTuple):
             return not self.offsets or time > self.at + REWIND_WINDOW / SECOND
         return self.status is Status.ABORTED
 
-    def finished(self, status: Status, following: Producer | None) -> "IdEntry":
+    def finished(self, status: Status, following: Producer | None) -> IdEntry:
         """Return the entry after its branch has ended as decided. ``following`` is the id's next transaction."""
         offsets = self.offsets if status is Status.COMMITTED and self.attempt > 1 else ()
         return IdEntry(self.name, self.version, self.gtid, status, following, self.at, (), offsets)

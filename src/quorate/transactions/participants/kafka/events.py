@@ -131,7 +131,7 @@ class Events:
                 rows = [(topic, partition, position) for (topic, partition), position in offsets.items()]
             else:
                 rows = [(one.topic, one.partition, one) for one in offsets if one.offset != _NO_POSITION]
-        except (TypeError, ValueError, AttributeError):
+        except TypeError, ValueError, AttributeError:
             raise UsageError(
                 f"offsets is {offsets!r}, expected {{(topic, partition): offset}} or confluent-kafka's TopicPartitions"
             ) from None
@@ -194,7 +194,7 @@ def _bytes(what: str, data: object) -> bytes | None:
 def _headers(headers: Any) -> tuple[tuple[str, bytes | None], ...]:
     try:
         pairs = [(name, value) for name, value in (headers.items() if isinstance(headers, Mapping) else headers or ())]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise UsageError("headers must be a mapping, or a sequence of (name, value) pairs") from None
     for name, _ in pairs:
         if not isinstance(name, str):

@@ -130,7 +130,7 @@ def _outcome(tx: Transaction, work: Callable[[], None]) -> str:
         return "committed"
     except InDoubtError:
         return "doubt"
-    except (AbortedError, psycopg.Error, pymysql.Error, ParticipantError, OSError):
+    except AbortedError, psycopg.Error, pymysql.Error, ParticipantError, OSError:
         return "aborted"
     return "committed"
 

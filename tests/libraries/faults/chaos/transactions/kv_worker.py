@@ -110,7 +110,7 @@ async def work(
             _record(file, "ok", name, seen)
         except AbortedError:
             _record(file, "fail", name, None)
-        except (InDoubtError, OutcomeUnknownError):
+        except InDoubtError, OutcomeUnknownError:
             _record(file, "unknown", name, None)
         except DeadlineExceededError as error:
             _record(file, "unknown" if error.maybe_done else "fail", name, None)

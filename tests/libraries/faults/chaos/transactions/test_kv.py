@@ -48,7 +48,7 @@ class Chaos:
         self.files: list[Path] = []
         self.workers = [self._worker() for _ in range(PROCESSES)]
 
-    def _worker(self) -> "subprocess.Popen[bytes]":
+    def _worker(self) -> subprocess.Popen[bytes]:
         name = f"w{len(self.files)}"
         self.files.append(self.folder / f"{name}.jsonl")
         task = {
@@ -178,7 +178,7 @@ def test_transactions_stay_strictly_serializable(tmp_path: Path, report: list[st
             assert kv.coordinator.held() == []
             for key in KEYS:
                 item = kv.get(key)
-                steps = [["r", key, [] if item is None else json.loads(item.value)]]
+                steps: list[Any] = [["r", key, [] if item is None else json.loads(item.value)]]
                 history.end(history.invoke("end", "txn", None, [["r", key, None]]), "ok", steps)
         outcomes = Counter(operation.outcome for operation in history.operations)
         report.append(f"store transactions, seed {SEED}: {chaos.failures.total()} faults; {dict(outcomes)}")

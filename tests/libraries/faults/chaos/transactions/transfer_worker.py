@@ -55,7 +55,7 @@ def move(coordinator: Coordinator, account: int, amount: int) -> str:
         return "committed"
     except InDoubtError:
         return "doubt"
-    except (psycopg.Error, pymysql.Error, ParticipantError, OSError):
+    except psycopg.Error, pymysql.Error, ParticipantError, OSError:
         return "aborted"
     return "committed"
 

@@ -26,7 +26,7 @@ def is_accepted(database: Database, column: str, value: str) -> bool:
     with database.connect() as connection, connection.cursor() as cursor:
         try:
             cursor.execute(sql, list(row.values()))
-        except (psycopg.Error, pymysql.Error):
+        except psycopg.Error, pymysql.Error:
             return False
     return True
 

@@ -162,7 +162,7 @@ class Session:
         self.node, self.port = (ports.controller_id, ports.controller) if self.on_controller else (1, ports.brokers[1])
         """The node and the port that get the requests under test."""
 
-    def __enter__(self) -> "Session":
+    def __enter__(self) -> Session:
         return self
 
     def __exit__(self, *error: object) -> None:

@@ -27,7 +27,7 @@ class Transaction:
     def batch(self, value: bytes) -> bytearray:
         return patched(batch(value, producer=(self.id, self.epoch, 0)), ATTRIBUTES_AT, ">h", TRANSACTIONAL)
 
-    def add(self, topic: str, version: int = 3) -> "Transaction":
+    def add(self, topic: str, version: int = 3) -> Transaction:
         """Add partition 0, as a producer does (version 3) or as a leader does for ``transaction.version`` 2 (5)."""
         self._session.call(Api.ADD_PARTITIONS_TO_TXN, version, **_add_partitions(self.identity(), [topic]))
         return self

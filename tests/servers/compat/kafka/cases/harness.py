@@ -49,7 +49,7 @@ class Case(NamedTuple):
 
     name: str
     codes: tuple[int, ...]
-    run: Callable[["Harness"], Any]
+    run: Callable[[Harness], Any]
     ours: tuple[int, ...] | None = None
     """Quorate's error codes, if its response differs on purpose."""
 

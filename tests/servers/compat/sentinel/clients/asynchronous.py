@@ -20,7 +20,7 @@ async def main(path: str, prefix: str, addresses: str) -> None:
     for number in count():
         try:
             await client.set(f"{prefix}{number}", "x")
-        except (redis.RedisError, OSError):
+        except redis.RedisError, OSError:
             await asyncio.sleep(0.004)
         else:
             os.write(out, f"{number} {time.time():.4f}\n".encode())

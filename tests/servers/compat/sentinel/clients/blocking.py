@@ -19,7 +19,7 @@ def main(path: str, prefix: str, addresses: str) -> None:
     for number in count():
         try:
             client.set(f"{prefix}{number}", "x")
-        except (redis.RedisError, OSError):
+        except redis.RedisError, OSError:
             time.sleep(0.004)
         else:
             os.write(out, f"{number} {time.time():.4f}\n".encode())

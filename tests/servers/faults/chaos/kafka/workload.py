@@ -243,7 +243,7 @@ class Load:
             *(Member(f"m{n}", cluster.bootstrap, topic, self._seen) for n in (1, 2)),
         ]
 
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> Load:
         for client in (*self._writers, *self._others):
             client.start()
         self.wait_for_write()

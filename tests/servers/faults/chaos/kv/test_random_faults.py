@@ -64,7 +64,7 @@ class Chaos:
         enough = self.load.acknowledged + MIN_PROGRESS
         wait_until(lambda: self.load.acknowledged >= enough, TIMEOUT_S, "clients write")
 
-    def run(self, failure: Callable[["Chaos", int, int], None]) -> float:
+    def run(self, failure: Callable[[Chaos, int, int], None]) -> float:
         """Inject and heal one fault. Return the seconds from its start to the end of the first write after it."""
         cluster = self.cluster
         self.wait_acknowledged()

@@ -230,7 +230,7 @@ async def incrementing(load: Load, name: str, stream: random.Random) -> None:
             key = stream.choice(Increments.KEYS)
             try:
                 await (client.transact(_increment, timeout=60) if key == Increments.KEYS[0] else _swap(client))
-            except (DeadlineExceededError, OutcomeUnknownError):
+            except DeadlineExceededError, OutcomeUnknownError:
                 increments.unknown[key] += 1
             else:
                 increments.counted[key] += 1

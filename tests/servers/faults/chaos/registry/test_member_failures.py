@@ -43,7 +43,7 @@ class Instances:
         """The send time of each instance's latest acknowledged heartbeat."""
         self._clients = [threading.Thread(target=self._beat, args=(id,), daemon=True) for id in self.ids]
 
-    def __enter__(self) -> "Instances":
+    def __enter__(self) -> Instances:
         for id in [*self.ids, "dead"]:
             self._heartbeats[id] = time.monotonic()
             register_lease(self._nodes[0], id)

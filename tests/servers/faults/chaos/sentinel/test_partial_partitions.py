@@ -44,7 +44,7 @@ def test_master_that_only_the_leader_reaches_is_replaced_and_one_without_replica
             with fleet.master().client() as connection:
                 try:
                     return bool(execute_confirmed(connection.pipeline().set("later", "value")))
-                except (OutcomeUnknownError, redis.RedisError):
+                except OutcomeUnknownError, redis.RedisError:
                     return False
 
         wait_until(confirmed, TIMEOUT_S, "a write is confirmed")

@@ -31,7 +31,7 @@ PAUSE = 0.004
 SETTINGS: dict[str, Any] = {"socket_timeout": 2.0, "socket_connect_timeout": 0.5, "protocol": 2}
 
 
-def connect(how: str, where: str) -> "redis.Redis":
+def connect(how: str, where: str) -> redis.Redis:
     addresses = [(host, int(port)) for host, _, port in (one.rpartition(":") for one in where.split(","))]
     settings = {**SETTINGS, "retry": Retry(NoBackoff(), 0)}
     if how == "direct":
@@ -41,7 +41,7 @@ def connect(how: str, where: str) -> "redis.Redis":
     return master
 
 
-def write(client: "redis.Redis", key: str, replicas: int) -> bool:
+def write(client: redis.Redis, key: str, replicas: int) -> bool:
     if not replicas:
         return bool(client.set(key, "x"))
     pipeline = client.pipeline(transaction=False)
@@ -65,7 +65,7 @@ def main(out: str, prefix: str, wait: str, how: str, where: str) -> None:
         try:
             if write(client, f"{prefix}{number}", int(wait)):
                 os.write(acknowledged, f"{number} {time.monotonic():.4f}\n".encode())
-        except (redis.RedisError, OSError):
+        except redis.RedisError, OSError:
             time.sleep(PAUSE)
 
 

@@ -90,7 +90,7 @@ class Chaos:
         enough = self.record.acknowledged + MIN_PROGRESS
         wait_until(lambda: self.record.acknowledged >= enough, TIMEOUT_S, "clients write")
 
-    def run(self, failure: Callable[["Chaos", Member, Member], None]) -> float:
+    def run(self, failure: Callable[[Chaos, Member, Member], None]) -> float:
         """Inject and heal one fault. Return the seconds from its start to the end of the first write after it."""
         leader = self.steady()
         follower = self.random.choice([member for member in self.ensemble.members if member is not leader])

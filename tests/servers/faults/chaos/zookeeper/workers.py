@@ -138,7 +138,7 @@ class Session:
         try:
             for op, body in self._watches.pack(self._zxid):
                 self._events(client.call(op, body, SET_WATCHES_XID)[:-1])
-        except (ServerClosedError, TimeoutError):
+        except ServerClosedError, TimeoutError:
             return False
         return True
 
@@ -158,7 +158,7 @@ class Session:
                     last_zxid=self._zxid,
                     timeout=HANDSHAKE_TIMEOUT,
                 )
-            except (ServerClosedError, OSError):
+            except ServerClosedError, OSError:
                 self._stop.wait(PACE)
                 continue
             shake = client.handshake
@@ -354,7 +354,7 @@ class KazooWriter(Worker):
         except BadVersionError:
             self.record.end(operation, "fail", {"error": Code.BAD_VERSION})
             return
-        except (ConnectionLoss, ConnectionClosedError, OperationTimeoutError, SessionExpiredError, KazooTimeoutError):
+        except ConnectionLoss, ConnectionClosedError, OperationTimeoutError, SessionExpiredError, KazooTimeoutError:
             self.record.end(operation, "unknown")
             self._close()
             return

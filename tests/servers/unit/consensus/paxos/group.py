@@ -46,7 +46,7 @@ class Store:
 
 
 class Member:
-    def __init__(self, group: "Group", sid: int, store: Store) -> None:
+    def __init__(self, group: Group, sid: int, store: Store) -> None:
         self.sid = sid
         self.store = store
         self.group = group

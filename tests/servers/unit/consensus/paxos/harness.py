@@ -6,7 +6,7 @@
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import Mock
 
 from tests.support.clock import Clock
@@ -43,8 +43,6 @@ from quorate.servers.consensus.paxos.peer import PaxosPeer
 from quorate.servers.consensus.paxos.settings import PaxosSettings
 from quorate.servers.consensus.state_machine import Restorer
 
-Item = TypeVar("Item")
-
 OLD, NEW, NEWER = ballot_of(1, 2), ballot_of(2, 3), ballot_of(3, 2)
 """Three ballots of other members, in increasing order."""
 NOOP = PaxosEntry(Kind.NOOP, b"")
@@ -64,7 +62,7 @@ def configuration(*sids: int) -> PaxosEntry:
     return PaxosEntry(Kind.MEMBERS, pack(members(*sids)))
 
 
-def only(kind: type[Item], items: Sequence[object]) -> list[Item]:
+def only[Item](kind: type[Item], items: Sequence[object]) -> list[Item]:
     return [item for item in items if isinstance(item, kind)]
 
 
@@ -370,7 +368,7 @@ class Node:
         self.deliver(sender, wire.pack_item(kind, [body]))
         self.run()
 
-    def restarted(self, hold_snapshots: bool = False) -> "Node":
+    def restarted(self, hold_snapshots: bool = False) -> Node:
         """Return the node that starts after a power loss."""
         return Node(after_power_loss(self.files), hold_snapshots=hold_snapshots, **self._limits)
 

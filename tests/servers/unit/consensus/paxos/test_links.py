@@ -25,7 +25,7 @@ class End:
         self.handler = handler
         self.connection = FakeConnection(clock, handler)
 
-    def shake(self, sid: int, dials: bool, process: bytes = b"p") -> "End":
+    def shake(self, sid: int, dials: bool, process: bytes = b"p") -> End:
         handshake = Handshake(CLUSTER, sid, OWN if dials else 0, process.ljust(NONCE_SIZE), no_key())
         data = handshake.begin() if dials else handshake.feed(self.connection.take())
         while data:

@@ -255,7 +255,7 @@ class Store:
 class Member:
     """A running core of an Ensemble and its disk."""
 
-    def __init__(self, ensemble: "Ensemble", sid: int, store: Store) -> None:
+    def __init__(self, ensemble: Ensemble, sid: int, store: Store) -> None:
         self.sid = sid
         self.store = store
         self.peer = Peer(

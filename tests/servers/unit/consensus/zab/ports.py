@@ -55,7 +55,7 @@ class End(FakeConnection):
 
 
 class _Port:
-    def __init__(self, network: "Ports", address: tuple[str, int]) -> None:
+    def __init__(self, network: Ports, address: tuple[str, int]) -> None:
         self.address = address
         self._network = network
 

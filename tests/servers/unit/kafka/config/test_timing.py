@@ -38,7 +38,8 @@ class Cluster(Nodes):
 
     def __init__(self, controllers: int, size: int = 1, **values: Any) -> None:
         brokers = size if controllers else 0
-        super().__init__(controllers or size, brokers=brokers, separate=bool(controllers), **INTERNAL_TOPICS | values)
+        values = INTERNAL_TOPICS | values
+        super().__init__(controllers or size, brokers=brokers, separate=bool(controllers), **values)
         self.serve()
         self.advance(0.1)
         self.brokers = sorted(list(self.nodes)[controllers:], key=lambda node: node == self.controller)

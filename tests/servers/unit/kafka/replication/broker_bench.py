@@ -46,7 +46,7 @@ class ControllerRequest(NamedTuple):
 class Link:
     """A connection from the broker's fetcher to a leader. ``fetches`` has all requests so far."""
 
-    def __init__(self, env: "Network", host: str, handler: Handler) -> None:
+    def __init__(self, env: Network, host: str, handler: Handler) -> None:
         self.host = host
         self.open = True
         self.fetches: list[ReplicaFetch] = []

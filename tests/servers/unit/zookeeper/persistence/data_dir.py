@@ -146,14 +146,14 @@ class Session:
     def files(self) -> list[str]:
         return sorted(entry.name for entry in (self.path / FOLDER).iterdir())
 
-    def __enter__(self) -> "Session":
+    def __enter__(self) -> Session:
         return self
 
     def __exit__(self, *exc: object) -> None:
         self.close()
 
 
-def _setter(future: "asyncio.Future[StorageError | None]") -> Done:
+def _setter(future: asyncio.Future[StorageError | None]) -> Done:
     def done(error: StorageError | None) -> None:
         future.set_result(error)
 

@@ -30,7 +30,7 @@ def requested_ms(fields: Fields) -> float:
     """Like ``expires_ms``, for the ``ExpirationTime`` of a request. Raises HttpError."""
     try:
         return expires_ms({"ExpirationTime": fields.text("ExpirationTime")})
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise fields.type_error("ExpirationTime", "time.Time") from None
 
 

@@ -123,7 +123,7 @@ class LogDirApis:
                 operation.done(topic, row["partition_index"], error)
         operation.count_down()
 
-    def _delete(self, operation: "_DeleteRecordsRequest", topic: str, partition: int, offset: int) -> None:
+    def _delete(self, operation: _DeleteRecordsRequest, topic: str, partition: int, offset: int) -> None:
         """Advance one partition's log start offset, and wait for its followers. Raises KafkaError."""
         if topic in _INTERNAL:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION)

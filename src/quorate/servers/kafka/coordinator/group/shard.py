@@ -53,7 +53,7 @@ class GroupShard:
         settings: GroupSettings,
         topics: TopicResolver,
         replica: PartitionReplica,
-        ready: "Callable[[GroupShard], None]",
+        ready: Callable[[GroupShard], None],
         rejoin: Callable[[Request, str], None],
         batcher: WriteBatcher,
         *,

@@ -192,7 +192,7 @@ class _CleaningPass:
             copy = CleanedSegmentWriter(partition, group[0])
             try:
                 yield from self._copy(group, record_filter, copy)
-            except (_InterruptedError, StorageError, KafkaError):
+            except _InterruptedError, StorageError, KafkaError:
                 yield from copy.discard()
                 raise
             self.generation = yield from copy.replace(group)

@@ -84,7 +84,7 @@ def read_fetch_request(header: RequestHeader, frame: bytes, at: int) -> FetchReq
             request.session_id, request.session_epoch = _SESSION.unpack_from(frame, at)
             at += 8
         (_read_flexible if header.flexible else _read_plain)(request, version, frame, at)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         raise RemoteProtocolError(f"Fetch version {version} is truncated: {len(frame)} bytes") from None
     except UnicodeDecodeError:
         raise RemoteProtocolError("Fetch has a string that is not UTF-8") from None

@@ -39,10 +39,10 @@ class AgreementListener(Protocol):
 class Transport(Protocol):
     """The services that the agreements of all masters share."""
 
-    def send(self, agreement: "Agreement", sentinel_id: str, packet: bytes) -> None:
+    def send(self, agreement: Agreement, sentinel_id: str, packet: bytes) -> None:
         """Queue a packet."""
 
-    def tick_at(self, deadline: int, agreement: "Agreement") -> None:
+    def tick_at(self, deadline: int, agreement: Agreement) -> None:
         """Call ``agreement.tick(deadline)`` at that time."""
 
 

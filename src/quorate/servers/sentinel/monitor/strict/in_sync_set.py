@@ -50,7 +50,7 @@ class SetMember(NamedTuple):
         """True if the replica has no link, so that its ceiling holds whatever happens to it."""
         return self.ceiling is not None and not self.loading
 
-    def with_ceiling(self, ceiling: Position | None, loading: bool = False) -> "SetMember":
+    def with_ceiling(self, ceiling: Position | None, loading: bool = False) -> SetMember:
         return self._replace(ceiling=ceiling, loading=loading)
 
     def __str__(self) -> str:
@@ -80,7 +80,7 @@ class InSyncSet(NamedTuple):
         """Return the other replicas."""
         return tuple([replica for replica in self.replicas if replica != member])
 
-    def updated(self, changed: Iterable[SetMember]) -> "InSyncSet":
+    def updated(self, changed: Iterable[SetMember]) -> InSyncSet:
         """Return the set with new versions of some replicas."""
         by_runid = {member.runid: member for member in changed}
         return self._replace(replicas=tuple([by_runid.get(replica.runid, replica) for replica in self.replicas]))
@@ -89,7 +89,7 @@ class InSyncSet(NamedTuple):
         return json.dumps(self, separators=(",", ":")).encode()
 
     @classmethod
-    def decode(cls, data: bytes) -> "InSyncSet":
+    def decode(cls, data: bytes) -> InSyncSet:
         """Parse an agreed value, which is empty before the first commit. Raise ValueError if it is malformed."""
         if not data:
             return cls()

@@ -120,7 +120,7 @@ def test_range_assignor_gives_consecutive_partitions_in_member_order() -> None:
 class Consumer:
     """A model client. It owns the assignment of the last response, and releases revoked partitions at once."""
 
-    def __init__(self, bench: "Bench", name: str) -> None:
+    def __init__(self, bench: Bench, name: str) -> None:
         self.bench = bench
         self.name = name
         self.epoch = 0

@@ -63,22 +63,22 @@ class ConsumerGroupMember:
     classic: ClassicMemberMetadata | None = None
     """None for a member that uses the consumer protocol."""
 
-    def replace(self, **changes: Any) -> "ConsumerGroupMember":
+    def replace(self, **changes: Any) -> ConsumerGroupMember:
         values = {name: getattr(self, name) for name in self.__slots__}
         return ConsumerGroupMember(**{**values, **changes})
 
-    def rejoined(self, id: str) -> "ConsumerGroupMember":
+    def rejoined(self, id: str) -> ConsumerGroupMember:
         """Return the member as it rejoins under ``id``: with epoch 0 and no partitions.
 
         It keeps ``owned_since`` for the partitions that ``reconcile`` gives back to it.
         """
         return self.revoked().replace(id=id, epoch=0, previous_epoch=0, state=STABLE, assigned=NO_PARTITIONS)
 
-    def revoked(self) -> "ConsumerGroupMember":
+    def revoked(self) -> ConsumerGroupMember:
         """Return the member after it has given up the partitions that it had to revoke."""
         return self.replace(revoking=NO_PARTITIONS, owned_since={key: self.owned_since[key] for key in self.assigned})
 
-    def same(self, other: "ConsumerGroupMember | None", names: tuple[str, ...]) -> bool:
+    def same(self, other: ConsumerGroupMember | None, names: tuple[str, ...]) -> bool:
         """Return whether ``other`` exists and has the same values in these fields."""
         return other is not None and all(getattr(self, name) == getattr(other, name) for name in names)
 

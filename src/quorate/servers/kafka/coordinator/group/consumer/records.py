@@ -109,7 +109,7 @@ def _owned_since(fields: Message) -> dict[TopicIdPartition, int]:
     """Read the assignment epochs. Records of Kafka versions without KIP-1251 have none, so the member epoch is used."""
     found = {}
     for row in (*fields["assigned_partitions"], *fields["partitions_pending_revocation"]):
-        epochs = dict(zip(row["partitions"], row["assignment_epochs"] or (), strict=False))
+        epochs: dict[int, int] = dict(zip(row["partitions"], row["assignment_epochs"] or (), strict=False))
         for number in row["partitions"]:
             found[row["topic_id"], number] = epochs.get(number, max(fields["member_epoch"], 0))
     return found

@@ -23,7 +23,7 @@ _CACHED_REGEXES_MAX = 256
 class MemberAcls(NamedTuple):
     """The authorizer, principal and host that decide which topics a member may describe."""
 
-    authorizer: "Authorizer"
+    authorizer: Authorizer
     principal: str
     host: str
 
