@@ -1,11 +1,12 @@
 """Lets pytest run the files that ``quorate explore --keep`` writes."""
 
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from quorate.runtime.process import interpreter
 
 
 def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> pytest.Collector | None:
@@ -19,7 +20,7 @@ class _FindingFile(pytest.File):
 
 class _FindingTest(pytest.Item):
     def runtest(self) -> None:
-        command = [sys.executable, "-m", "quorate", "explore", "--test", str(self.path)]
+        command = interpreter.command("-m", "quorate", "explore", "--test", str(self.path))
         done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         if done.returncode:
             pytest.fail(done.stdout.decode(errors="replace"), pytrace=False)

@@ -17,7 +17,7 @@ def test_setups_run_one_at_a_time_and_to_their_end(tmp_path: Path, monkeypatch: 
     async def open_and_close_two_pages() -> None:
         runs = [DemoRun("zab"), DemoRun("kafka")]
         await asyncio.gather(*(run.close() for run in runs))
-        assert all(run.progress()["error"] for run in runs)
+        assert all(run.progress()["stopped"] for run in runs)
 
     asyncio.run(open_and_close_two_pages())
     assert setup.with_suffix(".log").read_text().split() == ["zab", "done", "kafka", "done"]

@@ -37,17 +37,20 @@ def routes_of(function: Any) -> set[tuple[str, ...]]:
         nodes = list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(function)))))
     except (OSError, TypeError, SyntaxError):
         return set()
-    values = {
-        ast.dump(node.targets[0]).replace("Store", "Load"): node.value for node in nodes if isinstance(node, ast.Assign)
-    }
+    values = {_name(node.targets[0]): node.value for node in nodes if isinstance(node, ast.Assign)}
     return {
-        (node.func.attr, *_words(values.get(ast.dump(node.args[0]), node.args[0])))
+        (node.func.attr, *_words(values.get(_name(node.args[0]), node.args[0])))
         for node in nodes
         if isinstance(node, ast.Call)
         and isinstance(node.func, ast.Attribute)
         and node.func.attr in _VERBS
         and node.args
     }
+
+
+def _name(node: ast.AST) -> tuple[str, ...]:
+    """Return the parts of a name such as ``self.url``, which are the same where it is read and where it is assigned."""
+    return tuple(getattr(part, "id", getattr(part, "attr", "")) for part in ast.walk(node))
 
 
 def _words(url: ast.AST) -> Iterator[str]:
