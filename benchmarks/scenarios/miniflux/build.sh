@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds Miniflux and its API tests from the Go module proxy, into bin/ beside this file. Needs Go 1.26.
+# Builds Miniflux and its API tests from the Go module proxy, into bin/ beside this file. Needs Go 1.27.
 # From v2.3.6 on, the tests start a server of their own and cannot be pointed at a URL.
 set -eu
 

@@ -1,6 +1,6 @@
 module quorate/tests/servers/compat/consul/apitests
 
-go 1.23.8
+go 1.27.0
 
 require github.com/hashicorp/consul/api v1.7.0
 

@@ -1,6 +1,6 @@
 module quorate/tests/tools/soak/lost_responses/goclients
 
-go 1.26.7
+go 1.27.0
 
 require github.com/IBM/sarama v1.45.2
 

@@ -1,6 +1,6 @@
 module quorate/tests/servers/compat/kafka/old_clients/goclients
 
-go 1.26.7
+go 1.27.0
 
 require (
 	github.com/Shopify/sarama v1.38.1
