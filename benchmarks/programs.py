@@ -10,7 +10,7 @@ _SOURCES = Path(__file__).parent
 _FOLDER = ROOT / ".deps" / "benchmarks"
 _GO = ("go", "build", "-buildvcs=false", "-o")
 _RECIPES = {
-    "zookeeper-load": ("zookeeper", ("cc", "-O2", "-Wall", "-o"), "load.c"),
+    "zookeeper-load": ("zookeeper", ("cc", "-std=gnu23", "-O2", "-Wall", "-o"), "load.c"),
     "kafka-load": ("kafka/goload", _GO, "."),
     "kv-load": ("kv/goload", _GO, "."),
     "etcd": ("kv/goload", _GO, "go.etcd.io/etcd/server/v3"),

@@ -25,12 +25,12 @@ static volatile uint64_t *shared;
 __attribute__((constructor)) static void begin(void)
 {
     const char *path = getenv("SLOWSYNC");
-    if (path == NULL)
+    if (path == nullptr)
         return;
     int fd = open(path, O_RDWR | O_CLOEXEC);
     if (fd < 0)
         return;
-    void *at = mmap(NULL, 2 * sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    void *at = mmap(nullptr, 2 * sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     close(fd);
     if (at != MAP_FAILED)
         shared = at;
@@ -43,7 +43,7 @@ static void *next(const char *name)
 
 static void flush_begins(void)
 {
-    if (shared == NULL)
+    if (shared == nullptr)
         return;
     __atomic_fetch_add(&shared[0], 1, __ATOMIC_RELAXED);
     uint64_t us = shared[1];
@@ -55,7 +55,7 @@ static void flush_begins(void)
 int fsync(int fd)
 {
     static int (*genuine)(int);
-    if (genuine == NULL)
+    if (genuine == nullptr)
         genuine = (int (*)(int))next("fsync");
     flush_begins();
     return genuine(fd);
@@ -64,7 +64,7 @@ int fsync(int fd)
 int fdatasync(int fd)
 {
     static int (*genuine)(int);
-    if (genuine == NULL)
+    if (genuine == nullptr)
         genuine = (int (*)(int))next("fdatasync");
     flush_begins();
     return genuine(fd);
@@ -73,7 +73,7 @@ int fdatasync(int fd)
 int syncfs(int fd)
 {
     static int (*genuine)(int);
-    if (genuine == NULL)
+    if (genuine == nullptr)
         genuine = (int (*)(int))next("syncfs");
     flush_begins();
     return genuine(fd);
@@ -82,7 +82,7 @@ int syncfs(int fd)
 int sync_file_range(int fd, off64_t offset, off64_t size, unsigned int flags)
 {
     static int (*genuine)(int, off64_t, off64_t, unsigned int);
-    if (genuine == NULL)
+    if (genuine == nullptr)
         genuine = (int (*)(int, off64_t, off64_t, unsigned int))next("sync_file_range");
     /* Only starting writeback is not a flush, because the caller does not wait. */
     if (flags & (SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WAIT_AFTER))
@@ -93,7 +93,7 @@ int sync_file_range(int fd, off64_t offset, off64_t size, unsigned int flags)
 int msync(void *at, size_t size, int flags)
 {
     static int (*genuine)(void *, size_t, int);
-    if (genuine == NULL)
+    if (genuine == nullptr)
         genuine = (int (*)(void *, size_t, int))next("msync");
     if (flags & MS_SYNC)
         flush_begins();
@@ -105,9 +105,9 @@ long syscall(long number, ...)
     static long (*genuine)(long, ...);
     va_list list;
     long words[6];
-    if (genuine == NULL)
+    if (genuine == nullptr)
         genuine = (long (*)(long, ...))next("syscall");
-    if (number == SYS_io_setup && shared != NULL) {
+    if (number == SYS_io_setup && shared != nullptr) {
         errno = ENOSYS;
         return -1;
     }

@@ -20,7 +20,8 @@ class SlowSync:
         self.folder = folder
         self.library = folder / "slowsync.so"
         subprocess.run(
-            ["gcc", "-O2", "-Wall", "-shared", "-fPIC", "-o", str(self.library), str(SOURCE), "-ldl"], check=True
+            ["gcc", "-std=gnu23", "-O2", "-Wall", "-shared", "-fPIC", "-o", str(self.library), str(SOURCE), "-ldl"],
+            check=True,
         )
         self._shared: dict[str, mmap.mmap] = {}
 

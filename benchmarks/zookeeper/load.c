@@ -235,7 +235,7 @@ static void open_sessions(int *fds, int count, int first) {
 
 static void close_sessions(const int *fds, int count) {
     char frame[32];
-    int size = encode(frame, 0x7ffffff0, OP_CLOSE, "", NULL, 0, 0);
+    int size = encode(frame, 0x7ffffff0, OP_CLOSE, "", nullptr, 0, 0);
     for (int i = 0; i < count; i++) send_all(fds[i], frame, (size_t)size);
     for (int i = 0; i < count; i++) {
         read_reply(fds[i], 0x7ffffff0);
@@ -426,7 +426,7 @@ static void mode_run(char **argument) {
     Connection *all = allocate(sizeof(Connection) * (size_t)connections);
     open_sessions(fds, connections, 0);
     for (int i = 0; i < connections && i < address_count; i++) /* a member may still be behind the keys' last write */
-        must(call(fds[i], OP_SYNC, "/", NULL, 0), "sync", 0);
+        must(call(fds[i], OP_SYNC, "/", nullptr, 0), "sync", 0);
     for (int i = 0; i < connections; i++) {
         Connection *c = &all[i];
         c->left = -1;
@@ -466,7 +466,7 @@ static void mode_run(char **argument) {
     for (int i = 0; i < connections; i++) all[i].left = all[i].next_kind; /* a create is still followed by its delete */
     for (int i = 0; i < connections; i++) { /* end the sessions, so that none expires during the next measurement */
         while (all[i].in_flight) turn(0, 100);
-        epoll_ctl(poller, EPOLL_CTL_DEL, fds[i], NULL);
+        epoll_ctl(poller, EPOLL_CTL_DEL, fds[i], nullptr);
         fcntl(fds[i], F_SETFL, 0);
     }
     close_sessions(fds, connections);
@@ -480,7 +480,7 @@ static void mode_run(char **argument) {
 
 static void ping_all(int *fds, int count) {
     char frame[16], reply[64];
-    int size = encode(frame, XID_PING, OP_PING, "", NULL, 0, 0);
+    int size = encode(frame, XID_PING, OP_PING, "", nullptr, 0, 0);
     for (int i = 0; i < count; i++) send_all(fds[i], frame, (size_t)size);
     for (int i = 0; i < count; i++) {
         if (read_frame(fds[i], reply, sizeof reply) != 16 || get_int(reply) != XID_PING || get_int(reply + 12))
@@ -531,7 +531,7 @@ static void mode_watch(char **argument) {
     open_sessions(fds, count, 1);
     Cpu cpu = {0, 0, 0};
     for (int round = 0; round < rounds; round++) {
-        int size = encode(frame, round + 1, OP_GET, "/watched", NULL, 0, 1);
+        int size = encode(frame, round + 1, OP_GET, "/watched", nullptr, 0, 1);
         for (int i = 0; i < count; i++) send_all(fds[i], frame, (size_t)size);
         for (int i = 0; i < count; i++) must(read_reply(fds[i], round + 1), "get of /watched", 0);
         Cpu before = cpu_now();
@@ -636,7 +636,7 @@ static void mode_fill(char **argument) {
 }
 
 static void parse_addresses(char *text) {
-    for (char *part = strtok(text, ","); part; part = strtok(NULL, ",")) {
+    for (char *part = strtok(text, ","); part; part = strtok(nullptr, ",")) {
         char *colon = strrchr(part, ':');
         if (!colon || address_count == MAX_ADDRESSES) die("addresses are ipv4:port, at most %d", MAX_ADDRESSES);
         *colon = 0;
@@ -649,7 +649,7 @@ static void parse_addresses(char *text) {
 }
 
 static void parse_pids(char *text) {
-    for (char *part = strtok(text, ","); part; part = strtok(NULL, ",")) {
+    for (char *part = strtok(text, ","); part; part = strtok(nullptr, ",")) {
         if (pid_count == MAX_PIDS) die("at most %d processes", MAX_PIDS);
         pids[pid_count++] = atoi(part);
     }

@@ -18,7 +18,6 @@
 #include <signal.h>
 #include <stdarg.h>
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
@@ -37,15 +36,15 @@
 #error "needs glibc 2.30 or later, on x86-64 or AArch64"
 #endif
 
-#define MILLISECOND 1000000LL
-#define SECOND (1000 * MILLISECOND)
-#define SECONDS_MAX 4000000000LL /* Longer times are cut, so that sums of nanoseconds cannot overflow. */
-#define WAITERS_MAX 1024
+constexpr int64_t MILLISECOND = 1'000'000;
+constexpr int64_t SECOND = 1000 * MILLISECOND;
+constexpr int64_t SECONDS_MAX = 4'000'000'000; /* Longer times are cut, so that sums of nanoseconds cannot overflow. */
+constexpr int WAITERS_MAX = 1024;
 #define WAKE_SIGNAL (SIGRTMIN + 9)
 
 /* Declares `real`, the C library's function. Other libraries may call us before our constructor has run. */
 #define REAL(name) \
-    static __typeof__(name) *real; \
+    static typeof(name) *real; \
     if (!real) real = dlsym(RTLD_NEXT, #name)
 
 /* Times are in nanoseconds. _Shared in live_clock.py has the same layout. */
@@ -58,7 +57,7 @@ static struct shared {
 } unmoved, *shared = &unmoved;
 
 static bool has_timers, is_server;
-static __typeof__(clock_gettime) *real_clock_gettime;
+static typeof(clock_gettime) *real_clock_gettime;
 
 /* ---- Clocks */
 
@@ -186,7 +185,7 @@ static void note_wake(int number) { was_woken = true; }
 /* A program may have reset all signals, and ours would then end it. */
 static bool handles_wake_signal(void) {
     struct sigaction action;
-    return sigaction(WAKE_SIGNAL, NULL, &action) == 0 && action.sa_handler == note_wake;
+    return sigaction(WAKE_SIGNAL, nullptr, &action) == 0 && action.sa_handler == note_wake;
 }
 
 /* Ends the wait if it is overdue. Returns the nanoseconds until it needs another look. */
@@ -220,11 +219,11 @@ static void *help(void *unused) {
 static void start_helper(void) {
     sigset_t all, old;
     pthread_t thread;
-    sigaction(WAKE_SIGNAL, &(struct sigaction){.sa_handler = note_wake, .sa_flags = SA_ONSTACK}, NULL);
+    sigaction(WAKE_SIGNAL, &(struct sigaction){.sa_handler = note_wake, .sa_flags = SA_ONSTACK}, nullptr);
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &old);
-    if (pthread_create(&thread, NULL, help, NULL) != 0) note_hidden_timer();
-    pthread_sigmask(SIG_SETMASK, &old, NULL);
+    if (pthread_create(&thread, nullptr, help, nullptr) != 0) note_hidden_timer();
+    pthread_sigmask(SIG_SETMASK, &old, nullptr);
 }
 
 static struct waiter *free_waiter(void) {
@@ -235,19 +234,19 @@ static struct waiter *free_waiter(void) {
         return &waiters[index];
     }
     note_hidden_timer();
-    return NULL;
+    return nullptr;
 }
 
 /* Registers a wait. The result may be null. */
 static struct waiter *begin_wait(int64_t deadline, pthread_cond_t *condition) {
     int64_t offset = shared->monotonic_offset, length = deadline - now(CLOCK_MONOTONIC);
-    if (!has_timers || length <= 0 || (is_server && condition)) return NULL;
+    if (!has_timers || length <= 0 || (is_server && condition)) return nullptr;
     /* A skip may extend a wait by an eighth, so that one skip can serve several timers. */
     int64_t latest_end = deadline + length / 8;
     limit_horizon(latest_end);
     if (!atomic_exchange(&has_helper, true)) start_helper();
     struct waiter *waiter = free_waiter();
-    if (!waiter) return NULL;
+    if (!waiter) return nullptr;
     waiter->thread = gettid();
     waiter->condition = condition;
     waiter->deadline = deadline;
@@ -270,7 +269,7 @@ static void end_wait(void *registered) {
     /* After a fork in a signal handler, the child finds the waiter free. */
     while (!change_state(waiter, WAITING, FILLING) && waiter->state != FREE) sched_yield();
     /* This system call also delivers a late signal, which could otherwise interrupt the program's next call. */
-    if (!waiter->condition) pthread_sigmask(SIG_SETMASK, &waiter->old_mask, NULL);
+    if (!waiter->condition) pthread_sigmask(SIG_SETMASK, &waiter->old_mask, nullptr);
     waiter->state = FREE;
     errno = error;
 }
@@ -280,11 +279,11 @@ static void attach(const char *variable) {
     bool writes = timers && strcmp(timers, "server") != 0;
     int file = path ? open(path, (writes ? O_RDWR : O_RDONLY) | O_CLOEXEC) : -1;
     if (file < 0) return;
-    void *memory = mmap(NULL, sizeof *shared, PROT_READ | (writes ? PROT_WRITE : 0), MAP_SHARED, file, 0);
+    void *memory = mmap(nullptr, sizeof *shared, PROT_READ | (writes ? PROT_WRITE : 0), MAP_SHARED, file, 0);
     close(file);
     if (memory == MAP_FAILED) return;
     shared = memory;
-    has_timers = timers != NULL;
+    has_timers = timers != nullptr;
     is_server = !writes;
 }
 
@@ -298,7 +297,7 @@ static void forget_parent(void) {
 __attribute__((constructor)) static void start(void) {
     real_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
     attach("QUORATE_CLOCK");
-    pthread_atfork(NULL, NULL, forget_parent);
+    pthread_atfork(nullptr, nullptr, forget_parent);
 }
 
 /* ---- Timed waits */
@@ -320,7 +319,7 @@ static int milliseconds(struct timespec length) { return (nanoseconds(&length) +
         long result; \
         do { \
             was_woken = false; \
-            struct waiter *waiter = begin_wait(deadline, NULL); \
+            struct waiter *waiter = begin_wait(deadline, nullptr); \
             struct timespec left = timespec_of(deadline - now(CLOCK_MONOTONIC)), until = for_kernel(deadline); \
             (void)left, (void)until; \
             pthread_cleanup_push(end_wait, waiter); \
@@ -389,14 +388,14 @@ int clock_nanosleep(clockid_t clock, int flags, const struct timespec *time, str
     if (!is_valid(time) || clock == CLOCK_PROCESS_CPUTIME_ID || clock < 0) return real(clock, flags, time, rest);
     bool is_absolute = flags & TIMER_ABSTIME;
     struct timespec length = is_absolute ? timespec_of(nanoseconds(time) - now(clock)) : *time;
-    return nanosleep(&length, is_absolute ? NULL : rest) == 0 ? 0 : errno;
+    return nanosleep(&length, is_absolute ? nullptr : rest) == 0 ? 0 : errno;
 }
 
 int thrd_sleep(const struct timespec *length, struct timespec *rest) { return nanosleep(length, rest); }
 
 int usleep(useconds_t microseconds) {
     struct timespec length = timespec_of(microseconds * 1000LL);
-    return nanosleep(&length, NULL);
+    return nanosleep(&length, nullptr);
 }
 
 unsigned sleep(unsigned seconds) {
@@ -406,7 +405,7 @@ unsigned sleep(unsigned seconds) {
 
 /* Returns the signal mask for a call that sets its own, in `copy`. */
 static const sigset_t *wakeable(const sigset_t *mask, sigset_t *copy) {
-    if (!mask) return NULL;
+    if (!mask) return nullptr;
     *copy = *mask;
     sigdelset(copy, WAKE_SIGNAL);
     return copy;
@@ -415,13 +414,13 @@ static const sigset_t *wakeable(const sigset_t *mask, sigset_t *copy) {
 int ppoll(struct pollfd *descriptors, nfds_t count, const struct timespec *length, const sigset_t *mask) {
     REAL(ppoll);
     sigset_t copy;
-    if (!length) return real(descriptors, count, NULL, mask);
+    if (!length) return real(descriptors, count, nullptr, mask);
     return WAIT(after(nanoseconds(length)), real(descriptors, count, &left, wakeable(mask, &copy)));
 }
 
 int poll(struct pollfd *descriptors, nfds_t count, int timeout) {
     struct timespec length = timespec_of(timeout * MILLISECOND);
-    return ppoll(descriptors, count, timeout < 0 ? NULL : &length, NULL);
+    return ppoll(descriptors, count, timeout < 0 ? nullptr : &length, nullptr);
 }
 
 int __poll_chk(struct pollfd *descriptors, nfds_t count, int timeout, size_t size) {
@@ -433,15 +432,15 @@ int pselect(int count, fd_set *reads, fd_set *writes, fd_set *errors, const stru
             const sigset_t *mask) {
     REAL(pselect);
     sigset_t copy;
-    if (!length) return real(count, reads, writes, errors, NULL, mask);
+    if (!length) return real(count, reads, writes, errors, nullptr, mask);
     return WAIT(after(nanoseconds(length)), real(count, reads, writes, errors, &left, wakeable(mask, &copy)));
 }
 
 int select(int count, fd_set *reads, fd_set *writes, fd_set *errors, struct timeval *timeout) {
-    if (!timeout) return pselect(count, reads, writes, errors, NULL, NULL);
+    if (!timeout) return pselect(count, reads, writes, errors, nullptr, nullptr);
     struct timespec length = {timeout->tv_sec, timeout->tv_usec * 1000};
     int64_t end = after(nanoseconds(&length));
-    int ready = pselect(count, reads, writes, errors, &length, NULL);
+    int ready = pselect(count, reads, writes, errors, &length, nullptr);
     struct timespec rest = timespec_of(end - now(CLOCK_MONOTONIC));
     *timeout = (struct timeval){rest.tv_sec, rest.tv_nsec / 1000};
     return ready;
@@ -455,7 +454,7 @@ int epoll_pwait(int descriptor, struct epoll_event *events, int count, int timeo
 }
 
 int epoll_wait(int descriptor, struct epoll_event *events, int count, int timeout) {
-    return epoll_pwait(descriptor, events, count, timeout, NULL);
+    return epoll_pwait(descriptor, events, count, timeout, nullptr);
 }
 
 int epoll_pwait2(int descriptor, struct epoll_event *events, int count, const struct timespec *length,
@@ -483,7 +482,7 @@ int setitimer(__itimer_which_t kind, const struct itimerval *timer, struct itime
 
 int timer_settime(timer_t id, int flags, const struct itimerspec *timer, struct itimerspec *old) {
     /* Before glibc 2.36, dlsym may return an older version of this function, which has another type of id. */
-    __typeof__(timer_settime) *real = dlvsym(RTLD_NEXT, "timer_settime", "GLIBC_2.3.3");
+    typeof(timer_settime) *real = dlvsym(RTLD_NEXT, "timer_settime", "GLIBC_2.3.3");
     if (!real) real = dlsym(RTLD_NEXT, "timer_settime");
     note_kernel_timer(nanoseconds(&timer->it_value) != 0);
     return real(id, flags, timer, old);

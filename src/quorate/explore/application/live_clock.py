@@ -37,7 +37,18 @@ class ClockLibrary:
     def __init__(self, folder: Path) -> None:
         folder.chmod(0o711)  # If the search runs as root, its SQL servers run as another user.
         self.path = folder / "live_clock.so"
-        command = ["cc", "-O1", "-shared", "-fPIC", "-pthread", "-o", str(self.path), str(_SOURCE), "-ldl"]
+        command = [
+            "cc",
+            "-std=gnu23",
+            "-O1",
+            "-shared",
+            "-fPIC",
+            "-pthread",
+            "-o",
+            str(self.path),
+            str(_SOURCE),
+            "-ldl",
+        ]
         compiler = subprocess.run(command, capture_output=True, text=True)
         if compiler.returncode:
             errors = [line for line in compiler.stderr.splitlines() if "error" in line]
