@@ -60,17 +60,20 @@ nav:
           - tutorial.zh-CN.md
           - consistency.zh-CN.md
           - 课程与演练场: learn/index.zh-CN.html
-          - testing/first-search.zh-CN.md
+          - search/first-search.zh-CN.md
           - fix/optimistic.zh-CN.md
           - fix/outbox.zh-CN.md
+  - Find bugs:
+      - search/first-search.md
+      - search/projects.md
+      - search/requests.md
+      - search/findings.md
+      - search/ci.md
+      - search/scenario.md
+      - search/method.md
+      - search/limits.md
   - Test:
       - testing/index.md
-      - Search for bugs:
-          - testing/first-search.md
-          - testing/projects.md
-          - testing/traffic.md
-          - testing/findings.md
-          - testing/limits.md
       - Give your tests a cluster:
           - testing/python.md
           - testing/java.md
@@ -83,7 +86,7 @@ nav:
           - testing/faults.md
   - Fix:
       - fix/choosing.md
-      - testing/recipes.md
+      - fix/recipes.md
       - fix/optimistic.md
       - fix/outbox.md
       - fix/consumer.md
@@ -111,8 +114,8 @@ nav:
   - Reference:
       - reference/command-line.md
       - reference/commands.md
-      - testing/explore.md
       - reference/settings.md
+      - reference/reports.md
       - Python API:
           - reference/api/index.md
           - reference/api/testing.md
@@ -134,7 +137,6 @@ nav:
       - internals/libraries.md
       - internals/search.md
       - internals/verification.md
-      - internals/verification/public-projects.md
       - Benchmarks:
           - Overview: internals/benchmarks.md
           - internals/benchmarks/zookeeper.md

@@ -1,4 +1,4 @@
-"""The search for consistency bugs behind ``quorate explore``. The user's guide is docs/testing/explore.md.
+"""The search for consistency bugs behind ``quorate explore``. The user's guide is docs/search/method.md.
 
 The search first runs an application without faults, and records the requests that it sends to its databases and other
 services. It then repeats the run many times, each time with one fault or one pause at one of these requests. It reports

@@ -1,7 +1,7 @@
 """Masks tokens, passwords and cookies, because CI servers publish the reports.
 
 A secret is recognised by the name of its field, by its shape, or because its value has been seen under such a name.
-These are heuristics, whose limits are in docs/testing/findings.md.
+These are heuristics, whose limits are in docs/search/findings.md.
 """
 
 import base64

@@ -15,7 +15,7 @@ from tests.support.processes import ROOT
 from quorate.explore.explain.advice import ADVICE
 
 RECIPES = ROOT / "examples/recipes"
-PAGE = snippets.DOCS / "testing/recipes.md"
+PAGE = snippets.DOCS / "fix/recipes.md"
 EXPECTED = EXPECTED_FINDINGS["recipes"]
 SLOW_BUGS = (
     "framework_django",

@@ -275,7 +275,7 @@ def test_each_field_of_the_json_is_documented() -> None:
     (finding,) = report["findings"]
     (change,) = finding["changes"]
     assert (change["expected"]["paid"], change["actual"]["paid"]) == ("true", "false")
-    page = (ROOT / "docs/testing/findings.md").read_text()
+    page = (ROOT / "docs/reference/reports.md").read_text() + (ROOT / "docs/search/findings.md").read_text()
     names = [*report, *report["counts"], *finding, *change, *finding["outcome"], *finding["steps"][0]]
     names += [*finding["location"], *(anomaly.name.lower() for anomaly in Anomaly)]
     assert [name for name in names if f"`{name}`" not in page] == []

@@ -178,7 +178,7 @@ def test_both_sides_of_a_tolerance(tolerance: Tolerance) -> None:
 
 
 def test_the_manual_lists_each_tolerance_in_its_table() -> None:
-    proven, _, guessed = (ROOT / "docs/testing/explore.md").read_text().partition("| Guess |")
+    proven, _, guessed = (ROOT / "docs/search/limits.md").read_text().partition("| Guess |")
     for tolerance in Tolerance:
         assert f"`{tolerance.name.lower()}`" in (proven if tolerance.is_proven else guessed)
 

@@ -1,4 +1,4 @@
-"""``quorate explore``: searches an application for consistency bugs (docs/testing/explore.md).
+"""``quorate explore``: searches an application for consistency bugs (docs/search/scenario.md).
 
 The exit status is 1 for a finding, 2 for a mistake in the options or the scenario, and 3 for a doubt or an
 incomplete search.

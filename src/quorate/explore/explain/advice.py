@@ -18,7 +18,7 @@ class Advice(NamedTuple):
 
     general: str
     recipe: str = ""
-    """The anchor in docs/testing/recipes.md."""
+    """The anchor in docs/fix/recipes.md."""
     idioms: Mapping[Framework, str] = {}
     """The form of the fix in some frameworks. The first one that the code uses is shown."""
     request_recipe: str = ""
@@ -292,5 +292,5 @@ def fix_for(outcome: ExperimentOutcome) -> str:
     if advice.lesson:
         sentences.append(tr("The lesson `quorate demo {name}` shows the mechanism.", name=advice.lesson))
     if recipe:
-        sentences.append(tr("See Quorate's {page}", page=f"docs/testing/recipes.md#{recipe}"))
+        sentences.append(tr("See Quorate's {page}", page=f"docs/fix/recipes.md#{recipe}"))
     return " ".join(sentences)

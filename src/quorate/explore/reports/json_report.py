@@ -1,4 +1,4 @@
-"""The JSON report. Its format is documented in docs/testing/findings.md, and later releases may only add fields."""
+"""The JSON report. Its format is documented in docs/reference/reports.md, and later releases may only add fields."""
 
 import json
 from typing import Final

@@ -1,4 +1,4 @@
-"""Obtains HTTP requests from what a project already has, and records them. See docs/testing/traffic.md.
+"""Obtains HTTP requests from what a project already has, and records them. See docs/search/requests.md.
 
 Each request is replayed on a snapshot of the data from just before it. That snapshot contains the request's session and
 rows, so the search does not need to understand cookies, CSRF tokens or ids.

@@ -21,7 +21,7 @@ def anchors(page: Path) -> set[str]:
 
 def test_the_number_of_topics_stays_small() -> None:
     """A page may be as long as its task needs, but a reader must be able to scan the list of tasks."""
-    pages = [page for folder in ("testing", "guides", "fix") for page in (ROOT / "docs" / folder).rglob("*.md")]
+    pages = [page for folder in ("search", "testing", "fix") for page in (ROOT / "docs" / folder).rglob("*.md")]
     assert len([page for page in pages if ".zh-CN" not in page.name]) <= _TOPICS_MAX, "merge two pages"
 
 

@@ -22,7 +22,7 @@ README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
 SHOP = ROOT / "examples/shop"
 GETTING_STARTED = ROOT / "docs/tutorial.md"
 INSTALL = ROOT / "docs/install.md"
-FIRST_SEARCH = ROOT / "docs/testing/first-search.md"
+FIRST_SEARCH = ROOT / "docs/search/first-search.md"
 CONSISTENCY = [ROOT / "docs" / name for name in ("consistency.md", "consistency.zh-CN.md")]
 ADDRESSES = "127.0.0.1:31101,127.0.0.1:31102,127.0.0.1:31103"
 """The addresses that the docs use."""
@@ -124,7 +124,7 @@ def run_transcript(mark: str, folder: Path, page: str) -> tuple[str, list[str]]:
     return done.stdout, shown
 
 
-@pytest.mark.parametrize("page", ["../README.md", "testing/first-search.md"])
+@pytest.mark.parametrize("page", ["../README.md", "search/first-search.md"])
 def test_the_pages_quote_the_shop_as_it_is(page: str) -> None:
     for mark in ("def sell(", "def sell_fixed("):
         assert snippets.snippet(page, mark) in (SHOP / "shop.py").read_text()
@@ -142,8 +142,8 @@ def test_the_search_finds_both_bugs_of_the_shop_and_none_in_the_cure() -> None:
     assert re.findall(r": (\d+) findings from", done.stdout) == ["2", "0"]
     for line in shown:  # The jobs confirm the findings in any order.
         assert line.partition(":")[2] in done.stdout
-    for page in ("testing/first-search.md", "testing/findings.md"):
-        assert snippets.snippet(page, "[resumed]", "text").removeprefix("FINDING 1") in done.stdout
+    for page in ("search/first-search.md", "search/findings.md"):
+        assert snippets.snippet(page, "FINDING 1", "text").removeprefix("FINDING 1") in done.stdout
 
 
 @pytest.mark.soak

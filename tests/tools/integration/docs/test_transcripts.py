@@ -98,17 +98,17 @@ def test_participants(tmp_path: Path) -> None:
 
 
 def test_traffic_finds_the_bug(tmp_path: Path) -> None:
-    reader = Reader("testing/traffic.md", tmp_path)
+    reader = Reader("search/requests.md", tmp_path)
     reader.run(reader.transcripts[0], status=1)
 
 
 @pytest.mark.soak
 def test_traffic_accepts_the_fix(tmp_path: Path) -> None:
-    reader = Reader("testing/traffic.md", tmp_path)
-    search, check_fix, _ = reader.transcripts
+    reader = Reader("search/requests.md", tmp_path)
+    search, check_fix = reader.transcripts
     reader.run(search, status=1)
 
-    app, fix = tmp_path / "likes.py", snippet("testing/traffic.md", "likes = likes + 1")
+    app, fix = tmp_path / "likes.py", snippet("search/requests.md", "likes = likes + 1")
     app.write_text(re.sub(r"\[likes\] = .*\n.*\n", fix, app.read_text()))
     shutil.rmtree(tmp_path / "tests")  # The recording replaces the tests.
     reader.run(check_fix)
@@ -117,11 +117,11 @@ def test_traffic_accepts_the_fix(tmp_path: Path) -> None:
 @pytest.mark.soak
 @pytest.mark.timeout(1200)
 def test_traffic_in_ci_passes_with_a_known_finding(tmp_path: Path) -> None:
-    reader = Reader("testing/traffic.md", tmp_path)
-    *_, update_baseline = reader.transcripts
+    reader = Reader("search/requests.md", tmp_path)
+    (update_baseline,) = Reader("search/ci.md", tmp_path).transcripts
     reader.run(update_baseline)
 
-    job = yaml.safe_load(snippet("testing/traffic.md", "runs-on", "yaml"))["jobs"]["explore"]
+    job = yaml.safe_load(snippet("search/ci.md", "runs-on", "yaml"))["jobs"]["explore"]
     *_, search, upload = job["steps"]
     shards = job["strategy"]["matrix"]["shard"]
     outputs = [reader.run(search["run"].replace("${{ matrix.shard }}", str(shard))) for shard in shards]
