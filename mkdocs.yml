@@ -73,17 +73,11 @@ nav:
       - search/method.md
       - search/limits.md
   - Test:
-      - testing/index.md
-      - Give your tests a cluster:
-          - testing/python.md
-          - testing/java.md
-          - testing/go.md
-          - testing/node.md
-          - testing/run.md
-          - testing/compose.md
-          - testing/mysql.md
-      - Inject faults:
-          - testing/faults.md
+      - testing/python.md
+      - testing/run.md
+      - testing/databases.md
+      - testing/compose.md
+      - testing/faults.md
   - Fix:
       - fix/choosing.md
       - fix/recipes.md

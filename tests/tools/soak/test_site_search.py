@@ -12,8 +12,8 @@ from tests.support.processes import ROOT
 pytestmark = [pytest.mark.soak, pytest.mark.skipif(shutil.which("node") is None, reason="node is not installed")]
 
 FIRST = {
-    "junit": "testing/java.html",
-    "spring boot": "testing/java.html",
+    "junit": "testing/run.html",
+    "spring boot": "testing/run.html",
     "idempotent consumer": "fix/outbox.html",
     "一致性": "consistency.zh-CN.html",
 }

@@ -66,10 +66,9 @@ def example(language: str, tmp_path: Path) -> Iterator[Example]:
         yield Example(language, tmp_path, temporary)
 
 
-@pytest.mark.parametrize(("language", "block"), [("java", "java"), ("go", "go"), ("node", "javascript")])
-def test_the_page_quotes_the_example(language: str, block: str) -> None:
-    source = (EXAMPLES / language / RULES[language]).read_text()
-    for part in snippet(f"testing/{language}.md", "drop_response", block).split("…"):
+def test_the_page_quotes_the_example() -> None:
+    source = (EXAMPLES / "java" / RULES["java"]).read_text()
+    for part in snippet("testing/run.md", "drop_response", "java").split("…"):
         assert " ".join(part.split()) in " ".join(source.split())
 
 
@@ -134,7 +133,8 @@ def test_the_cluster_is_removed_after_sigkill(example: Example) -> None:
 @pytest.mark.soak
 @pytest.mark.parametrize("language", ["java", "go"])
 def test_the_search_finds_what_the_page_shows(example: Example) -> None:
-    command, *shown = snippet(f"testing/{example.language}.md", "FINDING", "text").removeprefix("$ ").splitlines()
+    mark = f"$ {PROGRAMS[example.language]} "
+    command, *shown = snippet("testing/run.md", mark, "text").removeprefix("$ ").splitlines()
     output = example.run(command, status=1)
     assert all(line in output for line in shown), output  # The title may go on with a function.
     example.run("quorate explore")

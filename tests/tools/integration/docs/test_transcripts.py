@@ -78,7 +78,7 @@ def test_libraries(tmp_path: Path) -> None:
 @pytest.mark.compat
 @pytest.mark.usefixtures("mysql_on_path")
 def test_mysql(tmp_path: Path) -> None:
-    Reader("testing/mysql.md", tmp_path).run_all()
+    Reader("testing/databases.md", tmp_path).run_all()
 
 
 def test_compose(tmp_path: Path) -> None:
