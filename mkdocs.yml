@@ -54,7 +54,7 @@ nav:
       - tutorial.md
       - consistency.md
       - Lessons and playgrounds: learn/index.html
-      - guides/console.md
+      - console.md
       - 中文:
           - install.zh-CN.md
           - tutorial.zh-CN.md
