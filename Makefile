@@ -17,7 +17,7 @@
 # make docs        build the documentation site in build/site, and check its links
 # make diagrams    redraw docs/images/mechanism-*.svg from simulation traces
 # make wheel       build dist/quorate_server-*.whl (QUORATE_BUILD=full, default or interpreted)
-# make bench       run the benchmarks and rewrite their pages (ARGS="zookeeper kv"); `make bench-deps` only prepares
+# make bench       run the benchmarks and rewrite their results (ARGS="zookeeper kv"); `make bench-deps` only prepares
 # make clean       remove what was built, but keep ./data
 
 VENV := .venv

@@ -121,6 +121,8 @@ nav:
           - reference/api/optimistic.md
           - reference/api/outbox.md
           - reference/api/transactions.md
+      - reference/results.md
+      - reference/benchmarks.md
       - reference/glossary.md
       - Changelog: repository/CHANGELOG.md
   - Internals:
@@ -131,20 +133,6 @@ nav:
       - internals/libraries.md
       - internals/search.md
       - internals/verification.md
-      - Benchmarks:
-          - Overview: internals/benchmarks.md
-          - internals/benchmarks/zookeeper.md
-          - internals/benchmarks/kafka.md
-          - internals/benchmarks/sentinel.md
-          - internals/benchmarks/registry.md
-          - internals/benchmarks/kv.md
-          - internals/benchmarks/transactions.md
-          - internals/benchmarks/growth.md
-          - internals/benchmarks/optimistic.md
-          - internals/benchmarks/tls.md
-          - internals/benchmarks/up.md
-          - internals/benchmarks/explore.md
-          - internals/benchmarks/simulation.md
       - Contributing: repository/CONTRIBUTING.md
       - internals/extending.md
       - internals/development.md

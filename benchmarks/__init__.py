@@ -1,4 +1,4 @@
-"""Benchmarks of Quorate beside the originals. ``python -m benchmarks`` runs all that benchmarks.md publishes."""
+"""Benchmarks of Quorate beside the originals. ``python -m benchmarks`` runs all that results.md publishes."""
 
 import os
 from importlib import import_module

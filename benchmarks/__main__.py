@@ -1,4 +1,4 @@
-"""Run the published benchmarks, write their pages, and regenerate the summary.
+"""Run the published benchmarks, write their results, and regenerate the summary.
 
 Each benchmark is a separate process, so that a failure does not lose the others.
 """
@@ -22,8 +22,6 @@ COMMANDS = {
     "tls": "tls",
     "up": "up",
     "faults": "faults",
-    "simulation": "simulation",
-    "growth": "growth",
     "outbox": "outbox",
     "losses": "sentinel losses",
 }

@@ -1,7 +1,7 @@
 """Compare ``optimistic.update`` with the same statements by hand, and with ``SELECT … FOR UPDATE``.
 
 Every operation adds one to a counter, and every measurement checks the sum. The servers do not sync to disk, which
-would hide the library's cost. ``--write`` updates docs/internals/benchmarks/optimistic.md.
+would hide the library's cost. ``--write`` updates docs/reference/results.md.
 """
 
 import argparse

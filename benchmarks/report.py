@@ -1,4 +1,4 @@
-"""Shared reporting: describes the machine, and writes tables and plots to the pages in docs/internals/benchmarks/."""
+"""Shared reporting: describes the machine, and writes tables and plots to docs/reference/results.md."""
 
 import argparse
 import os
@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 DOCS = Path(__file__).resolve().parents[1] / "docs"
+RESULTS = DOCS / "reference/results.md"
 SVG_STYLE = {"svg.fonttype": "none", "svg.hashsalt": "quorate", "font.size": 8}
 """Matplotlib settings that keep text as text and make the file reproducible."""
 SVG_METADATA = {"Date": None, "Creator": None}
@@ -50,9 +51,7 @@ def machine(*programs: str) -> str:
 
 def parse(parser: argparse.ArgumentParser, *, plots: bool = True) -> argparse.Namespace:
     """Add ``--write`` and parse the command line. Fail before measuring if ``plots`` could not be drawn."""
-    parser.add_argument(
-        "--write", action="store_true", help="write the results to the page in docs/internals/benchmarks/"
-    )
+    parser.add_argument("--write", action="store_true", help="write the results to docs/reference/results.md")
     arguments = parser.parse_args()
     if plots and arguments.write and find_spec("matplotlib") is None:
         parser.error("--write needs matplotlib for its plots: run `make bench-deps`")
@@ -63,16 +62,13 @@ def write(section: str, text: str, plot: Plot | None = None) -> None:
     """Replace the text between the markers of a section, and redraw its plot.
 
     Raises:
-        ValueError: No page contains the markers.
+        ValueError: The page of results lacks the markers.
     """
-    pages = [page for page in DOCS.rglob("*.md") if f"<!-- {section}: begin -->" in page.read_text()]
-    if len(pages) != 1:
-        raise ValueError(f"{DOCS}: {len(pages)} pages contain the section {section!r}, expected one")
     if plot is not None and plot.points:
         image = f"images/benchmark-{section.replace(' ', '-')}.svg"
         _draw(plot, DOCS / image)
-        text = f"![{plot.y} over {plot.x}](../../{image})\n\n{text}"
-    replace_section(pages[0], section, text)
+        text = f"![{plot.y} over {plot.x}](../{image})\n\n{text}"
+    replace_section(RESULTS, section, text)
 
 
 def replace_section(page: Path, section: str, text: str) -> None:

@@ -1,7 +1,7 @@
-"""Regenerate the summary of docs/internals/benchmarks.md, and the tables of both READMEs, from the other pages.
+"""Regenerate the summary plot, and the tables of both READMEs, from docs/reference/results.md.
 
-Run ``python -m benchmarks.summary`` after a benchmark's ``--write``. It measures nothing. A row that is missing from
-its page is left out, and makes the exit status 1.
+Run ``python -m benchmarks.summary`` after a benchmark's ``--write``. It measures nothing. If a row is missing from
+the page, it changes nothing, and exits with status 1.
 """
 
 import argparse
@@ -21,7 +21,7 @@ COLOURS = {"ahead": "#0072b2", "similar": "#999999", "behind": "#d55e00"}
 
 
 class MissingRowError(Exception):
-    """A page has no such row."""
+    """The page has no such row."""
 
 
 class Result(NamedTuple):
@@ -48,7 +48,7 @@ class Row(NamedTuple):
 
 def cells(section: str, row: str, after: str = "") -> list[str]:
     """Return the remaining cells of the section's first table row that starts with ``row`` and follows ``after``."""
-    path = report.DOCS / "internals/benchmarks" / f"{section.split()[0]}.md"
+    path = report.RESULTS
     text = path.read_text().partition(f"<!-- {section}: begin -->")[2].partition(f"<!-- {section}: end -->")[0]
     match = re.search(rf"{re.escape(after)}(?s:.*?)^\| {re.escape(row)} \|(.*)\|$", text, re.MULTILINE)
     if match is None:
@@ -121,8 +121,8 @@ _KAFKA_FAILOVER: Source = (figure, "kafka start", "kill -9 of the leader to the 
 _KAFKA_SMALL: Source = (per_cpu, "kafka small", "64 producers")
 _ZOOKEEPER_WRITES: Source = (per_second, "zookeeper ensemble", "set, 16 × 10")
 
-SERVICES: dict[tuple[str, str], dict[str, Source]] = {
-    ("ZooKeeper vs. Apache ZooKeeper", "zookeeper"): {
+SERVICES: dict[str, dict[str, Source]] = {
+    "ZooKeeper vs. Apache ZooKeeper": {
         "reads/s, standalone, 160 in flight": (per_second, "zookeeper standalone", "get, 16 × 10"),
         "writes/s, standalone, 160 in flight": (per_second, "zookeeper standalone", "set, 16 × 10"),
         "writes/s, standalone, 64 × 1 in flight": (per_second, "zookeeper standalone", "set, 64 × 1"),
@@ -137,7 +137,7 @@ SERVICES: dict[tuple[str, str], dict[str, Source]] = {
         "startup of three members, s": (figure, "zookeeper start", "start to the first response (s)"),
         "leader failover, s": (figure, "zookeeper start", "kill -9 of the leader to the next acknowledged write (s)"),
     },
-    ("Kafka vs. Apache Kafka", "kafka"): {
+    "Kafka vs. Apache Kafka": {
         "small requests per CPU-second, 64 producers": _KAFKA_SMALL,
         "transactions per CPU-second": (per_cpu, "kafka small", "16 producers, one transaction per record"),
         "produced 1 KiB records/s, 12 partitions, acks=all": (
@@ -182,12 +182,12 @@ SERVICES: dict[tuple[str, str], dict[str, Source]] = {
         "startup of three brokers, s": _KAFKA_START,
         "leader failover, s": _KAFKA_FAILOVER,
     },
-    ("Key-value store vs. etcd", "kv"): {
+    "Key-value store vs. etcd": {
         "puts/s, 64 clients": (per_second, "kv loads", "put, 64 clients"),
         "gets/s, 64 clients": (per_second, "kv loads", "get, 64 clients"),
         "compare-and-sets/s, 8 clients on one key": (per_second, "kv loads", "cas, 8 clients, one key"),
     },
-    ("Registry vs. Consul", "registry"): {
+    "Registry vs. Consul": {
         "service reads/s": (per_second, "registry consul", "read a service of 10 instances"),
         "registrations/s, 10,000 in bulk": (per_second, "registry consul", "register 10,000"),
         "memory with 10,000 instances, MiB": (figure, "registry consul", _MEMORY),
@@ -197,18 +197,18 @@ SERVICES: dict[tuple[str, str], dict[str, Source]] = {
             "1,000 watchers: a change until the last is notified (ms)",
         ),
     },
-    ("Registry vs. Eureka", "registry"): {
+    "Registry vs. Eureka": {
         "service reads/s": (per_second, "registry eureka", "read a service of 10 instances"),
         "registrations/s, 10,000 in bulk": (per_second, "registry eureka", "register 10,000"),
         "heartbeats/s": (per_second, "registry eureka", "heartbeats of 10,000"),
         "memory with 10,000 instances, MiB": (figure, "registry eureka", _MEMORY),
     },
-    ("Sentinel vs. Redis Sentinel", "sentinel"): {
+    "Sentinel vs. Redis Sentinel": {
         "failover (down-after 1 s), ms": (sentinel_failover,),
         "memory with 100 masters, MB": (sentinel_footprint, 0),
         "CPU with 100 masters, % of a core": (sentinel_footprint, 1),
     },
-    ("Two-phase commit (log in PostgreSQL) vs. manual", "transactions"): {
+    "Two-phase commit (log in PostgreSQL) vs. manual": {
         "median latency, 1 worker, ms": (transactions, "**1 worker, one process**", 0, 2),
         "transactions/s, 8 workers": (transactions, "**8 workers, one process**", 3, 4),
         "median latency, 1 worker, flushes 4 ms slower, ms": (
@@ -218,7 +218,7 @@ SERVICES: dict[tuple[str, str], dict[str, Source]] = {
             2,
         ),
     },
-    ("Outbox relay vs. tuned Debezium", "transactions"): {
+    "Outbox relay vs. tuned Debezium": {
         "events/s, 8 workers": (outbox, "**8 workers without pauses**", 5),
         "median latency at low load, ms": (outbox, "**1 worker that pauses 500 ms", 0),
         "events/s from a backlog": (outbox_backlog, 0),
@@ -226,7 +226,7 @@ SERVICES: dict[tuple[str, str], dict[str, Source]] = {
         "memory, MiB": (outbox, "**Memory after the load", 0),
     },
 }
-"""The rows of the summary, by the service's title and page."""
+"""The rows of the summary, by the service's title."""
 
 READMES = {
     "README.md": "| Three nodes on two cores | Quorate | Quorate, full build | The original |",
@@ -253,27 +253,31 @@ README_ROWS: list[tuple[Source, str, tuple[str, str]]] = [
 ]
 """The source, the unit, and the label in each README."""
 
-Summary = dict[tuple[str, str], list[Row]]
+Summary = dict[str, list[Row]]
 
 
-def _figures(result: Result, unit: str = "") -> str:
+def _read(source: Source) -> Result:
+    return source[0](*source[1:])
+
+
+def _figures(result: Result, unit: str) -> str:
     """Return the cells of both builds and the original. A service without compiled modules has only one build."""
     default, full, *_ = *(f"{one}{unit}" for one in result.ours), "–"
     return f"{default} | {full} | {result.original}{unit}"
 
 
-def table(summary: Summary) -> str:
-    lines = [
-        "| service | figure | default build | full build | original | ratio | Quorate is |",
-        "| --- | --- | ---: | ---: | ---: | ---: | --- |",
-    ]
-    for (service, page), rows in summary.items():
-        for index, row in enumerate(rows):
-            title = "" if index else f"[{service}](benchmarks/{page}.md)"
-            ratios = " / ".join(f"{ratio:.2f}" for ratio in row.result.ratios)
-            verdicts = " / ".join(dict.fromkeys(map(row.verdict, row.result.ratios))).replace("behind", "**behind**")
-            lines.append(f"| {title} | {row.label} | {_figures(row.result)} | {ratios} | {verdicts} |")
-    return "\n".join(lines)
+def readme_table(language: int) -> str:
+    """Return the table of the README that has this position in ``READMES``. Raises MissingRowError."""
+    lines = [list(READMES.values())[language], "| --- | ---: | ---: | ---: |"]
+    lines += [f"| {labels[language]} | {_figures(_read(source), unit)} |" for source, unit, labels in README_ROWS]
+    return "\n".join(["", *lines, ""])
+
+
+def read_summary() -> Summary:
+    """Return the rows of the plot. Raises MissingRowError."""
+    return {
+        title: [Row(label, _read(source)) for label, source in sources.items()] for title, sources in SERVICES.items()
+    }
 
 
 def draw(summary: Summary) -> None:
@@ -285,7 +289,7 @@ def draw(summary: Summary) -> None:
     with rc_context(report.SVG_STYLE):
         image = Figure(figsize=(8, 2 + 0.24 * sum(heights)), layout="constrained")
         panels = image.subplots(len(summary), sharex=True, height_ratios=heights, squeeze=False)[:, 0]
-        for axes, ((title, _), rows) in zip(panels, summary.items(), strict=True):
+        for axes, (title, rows) in zip(panels, summary.items(), strict=True):
             for index, row in enumerate(rows):
                 height = 0.8 / len(row.result.ratios)
                 for build, ratio in enumerate(row.result.ratios):
@@ -311,28 +315,16 @@ def main() -> int:
     parser.parse_args()
     if find_spec("matplotlib") is None:
         parser.error("the plot needs matplotlib: run `make bench-deps`")
-    missing: set[MissingRowError] = set()
-
-    def read(source: Source) -> Result | None:
-        try:
-            return source[0](*source[1:])
-        except MissingRowError as error:
-            print(error, file=sys.stderr)
-            missing.add(error)
-            return None
-
-    summary: Summary = {}
-    for service, sources in SERVICES.items():
-        if rows := [Row(label, result) for label, source in sources.items() if (result := read(source))]:
-            summary[service] = rows
+    try:
+        summary = read_summary()
+        tables = {name: readme_table(language) for language, name in enumerate(READMES)}
+    except MissingRowError as error:
+        print(error, file=sys.stderr)
+        return 1
     draw(summary)
-    text = f"{table(summary)}\n\n![Quorate relative to the original, for each row of the table](../{IMAGE})"
-    report.replace_section(report.DOCS / "internals/benchmarks.md", "summary", text)
-    shown = [(labels, _figures(result, unit)) for source, unit, labels in README_ROWS if (result := read(source))]
-    for language, (name, head) in enumerate(READMES.items()):
-        lines = [head, "| --- | ---: | ---: | ---: |", *(f"| {labels[language]} | {row} |" for labels, row in shown)]
-        report.replace_section(report.DOCS.parent / name, "summary", "\n".join(["", *lines, ""]))
-    return int(bool(missing))
+    for name, table in tables.items():
+        report.replace_section(report.DOCS.parent / name, "summary", table)
+    return 0
 
 
 if __name__ == "__main__":

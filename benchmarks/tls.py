@@ -3,7 +3,7 @@
 The same requests go to each server alternately in plaintext and over TLS 1.3. The result is the server's CPU time per
 request. The client keeps one request in flight on each of 16 connections.
 
-``--write`` updates docs/internals/benchmarks/tls.md. All child processes are stopped on exit or interrupt.
+``--write`` updates docs/reference/results.md. All child processes are stopped on exit or interrupt.
 """
 
 import argparse

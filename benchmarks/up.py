@@ -86,7 +86,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of each idle measurement")
     output = parser.add_mutually_exclusive_group()
     output.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout of Quorate to compare with")
-    output.add_argument("--write", action="store_true", help="write the results to docs/internals/benchmarks/up.md")
+    output.add_argument("--write", action="store_true", help="write the results to docs/reference/results.md")
     arguments = parser.parse_args()
     checkouts = {"Quorate": ROOT}
     if arguments.baseline:

@@ -3,7 +3,7 @@
     python -m benchmarks.growth zookeeper kv
     python -m benchmarks.growth kafka --data groups ACLs --quick
 
-``--write`` updates the section of each service in docs/internals/benchmarks/growth.md.
+docs/reference/benchmarks.md explains the rows that it prints.
 """
 
 import argparse
@@ -55,24 +55,20 @@ def main() -> int:
     units = sorted({unit for _, kinds in SERVICES.values() for unit in kinds})
     parser.add_argument("--data", nargs="+", choices=units, default=units, help="the kinds of data (default: all)")
     parser.add_argument("--quick", action="store_true", help="omit the largest size")
-    arguments = report.parse(parser, plots=False)
+    arguments = parser.parse_args()
     if unknown := [name for name in arguments.services if name not in SERVICES]:
         parser.error(f"unknown service {unknown[0]}: expected any of {', '.join(SERVICES)}")
-    if arguments.write and (arguments.quick or arguments.data != units):
-        parser.error("--write cannot be combined with --data or --quick: a section shows all data at all sizes")
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))  # The servers inherit this limit.
     version = subprocess.check_output([sys.executable, "-m", "quorate", "--version"], text=True).strip()
     divisors = (100, 10) if arguments.quick else (100, 10, 1)
     for name in arguments.services or SERVICES:
         service, kinds = SERVICES[name]
-        machine, table = report.machine(version), [_HEAD]
+        machine = report.machine(version)
         print(f"\n## {name}\n\n{_HEAD}")
         for unit, data in kinds.items():
             if unit in arguments.data:
                 measurements = [_measure(service(Measurement(data.largest // one)), data) for one in divisors]
-                table.append(rows(unit, measurements))
-                print(table[-1], flush=True)
-        if arguments.write:
-            report.write(f"growth {name}", "\n".join([*table, "", f"{machine}."]))
+                print(rows(unit, measurements), flush=True)
+        print(f"\n{machine}.")
     return 0

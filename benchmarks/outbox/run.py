@@ -4,7 +4,7 @@ All modes use the same PostgreSQL server, Apache Kafka broker and read_committed
 the run searches for Debezium's fastest settings. Then each round gives every mode a turn, in random order. The run
 fails unless rows and events match one to one. At the end, it measures the relay alone, when idle and with a backlog.
 
-The first run downloads Debezium (scripts/deps/debezium). ``--write`` updates docs/internals/benchmarks/transactions.md.
+The first run downloads Debezium (scripts/deps/debezium). ``--write`` updates docs/reference/results.md.
 """
 
 import argparse
@@ -74,9 +74,7 @@ def main() -> int:
     parser.add_argument(
         "--quick", action="store_true", help="one round, one second, cold JVMs and no search for settings"
     )
-    parser.add_argument(
-        "--write", action="store_true", help="write the results to the page in docs/internals/benchmarks/"
-    )
+    parser.add_argument("--write", action="store_true", help="write the results to docs/reference/results.md")
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="also drain with the relay of another checkout")
     arguments = parser.parse_args()
     if arguments.quick:

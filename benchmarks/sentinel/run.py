@@ -4,7 +4,7 @@
     python -m benchmarks.sentinel footprint
     python -m benchmarks.sentinel losses        (needs root, for network namespaces)
 
-``--write`` updates docs/internals/benchmarks/sentinel.md. All child processes are stopped on exit or interrupt.
+``--write`` updates docs/reference/results.md. All child processes are stopped on exit or interrupt.
 """
 
 import argparse

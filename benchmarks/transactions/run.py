@@ -4,7 +4,7 @@ A slice runs one mode with a given number of workers for up to a second. A round
 so that background load affects all modes equally. Ratios compare slices of the same round, and the tables show their
 median. The second part delays every flush by a few milliseconds, which shows how many flushes are sequential.
 
-``--write`` updates docs/internals/benchmarks/transactions.md. All child processes are stopped on exit or interrupt.
+``--write`` updates docs/reference/results.md. All child processes are stopped on exit or interrupt.
 """
 
 import argparse

@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import pytest
+from benchmarks import summary
 from scripts import api_reference, command_reference, settings_reference
 from tests.support.processes import ROOT
 from tests.support.snippets import snippet
@@ -43,6 +44,12 @@ def test_the_api_reference_is_current(monkeypatch: pytest.MonkeyPatch) -> None:
     for path, text in pages.items():
         committed = path.read_text(encoding="utf-8")
         assert committed.splitlines() == text.splitlines(), "run python -m scripts.api_reference"
+
+
+def test_the_summaries_of_the_benchmarks_match_the_results() -> None:
+    assert all(row.result.ratios for rows in summary.read_summary().values() for row in rows)
+    for language, name in enumerate(summary.READMES):
+        assert summary.readme_table(language) in (ROOT / name).read_text(encoding="utf-8"), "run benchmarks.summary"
 
 
 def test_the_guide_for_contributors_quotes_the_current_code() -> None:

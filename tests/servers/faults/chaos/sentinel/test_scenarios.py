@@ -2,7 +2,7 @@
 
 CI runs the scenarios of ``IN_CI`` with ``consistency strict`` and WAIT 1, and a planned switchover with plain writes.
 ``make soak`` runs all scenarios for all servers and kinds of sentinel, including the original, and reports the losses.
-``python -m benchmarks.sentinel losses`` builds the table in docs/internals/benchmarks/sentinel.md from the same
+``python -m benchmarks.sentinel losses`` builds the table in docs/reference/results.md from the same
 scenarios.
 """
 
