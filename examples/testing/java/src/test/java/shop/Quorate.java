@@ -1,7 +1,5 @@
 package shop;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.UncheckedIOException;
@@ -17,10 +15,12 @@ import java.util.concurrent.ConcurrentHashMap;
 import org.junit.jupiter.api.Assertions;
 import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.ExtensionContext;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
 
 /**
- * A JUnit 5 extension that gives tests a Quorate cluster and its fault rules. Copy it into your project. It needs
- * Jackson, and the command {@code quorate} on the PATH.
+ * A JUnit extension that gives tests a Quorate cluster and its fault rules. Copy it into your project. It needs
+ * Jackson 3, and the command {@code quorate} on the PATH.
  *
  * <p>The cluster starts at its first use. Like Spring's cached contexts, it lasts as long as the JVM, and test classes
  * with equal options share it. Under {@code quorate run}, the extension ignores its options
@@ -73,7 +73,7 @@ public final class Quorate implements AfterEachCallback {
         var response = HTTP.send(request.build(), HttpResponse.BodyHandlers.ofString());
         JsonNode result = JSON.readTree(response.body());
         if (response.statusCode() >= 300) {
-            throw new IllegalStateException(result.path("error").asText());
+            throw new IllegalStateException(result.path("error").asString());
         }
         return result;
     }
