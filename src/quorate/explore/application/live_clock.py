@@ -37,18 +37,9 @@ class ClockLibrary:
     def __init__(self, folder: Path) -> None:
         folder.chmod(0o711)  # If the search runs as root, its SQL servers run as another user.
         self.path = folder / "live_clock.so"
-        command = [
-            "cc",
-            "-std=gnu23",
-            "-O1",
-            "-shared",
-            "-fPIC",
-            "-pthread",
-            "-o",
-            str(self.path),
-            str(_SOURCE),
-            "-ldl",
-        ]
+        # This is C23, under the name that the GCC 13 of GitHub's runners knows too.
+        options = ["-std=gnu2x", "-O1", "-shared", "-fPIC", "-pthread"]
+        command = ["cc", *options, "-o", str(self.path), str(_SOURCE), "-ldl"]
         compiler = subprocess.run(command, capture_output=True, text=True)
         if compiler.returncode:
             errors = [line for line in compiler.stderr.splitlines() if "error" in line]
