@@ -116,14 +116,28 @@ def test_traffic_accepts_the_fix(tmp_path: Path) -> None:
 
 @pytest.mark.soak
 @pytest.mark.timeout(1200)
-def test_traffic_in_ci_passes_with_a_known_finding(tmp_path: Path) -> None:
+def test_traffic_in_ci_passes_with_a_known_finding(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
     reader = Reader("search/requests.md", tmp_path)
     (update_baseline,) = Reader("search/ci.md", tmp_path).transcripts
     reader.run(update_baseline)
 
     job = yaml.safe_load(snippet("search/ci.md", "runs-on", "yaml"))["jobs"]["explore"]
-    *_, search, upload = job["steps"]
-    shards = job["strategy"]["matrix"]["shard"]
-    outputs = [reader.run(search["run"].replace("${{ matrix.shard }}", str(shard))) for shard in shards]
+    action = yaml.safe_load((ROOT / "action.yml").read_text())
+    (search,) = [step for step in action["runs"]["steps"] if step.get("id") == "search"]
+    (tmp_path / "search.sh").write_text(search["run"])
+    runner = tmp_path_factory.mktemp("runner")
+    (runner / "quorate").symlink_to(sys.prefix)
+    monkeypatch.setenv("RUNNER_TEMP", str(runner))
+    monkeypatch.setenv("GITHUB_OUTPUT", str(runner / "outputs"))
+    inputs = {name: each["default"] for name, each in action["inputs"].items()} | job["steps"][-2]["with"]
+    shards, outputs = job["strategy"]["matrix"]["shard"], []
+    for shard in shards:
+        for name, value in inputs.items():
+            variable = f"INPUT_{name.upper().replace('-', '_')}"
+            monkeypatch.setenv(variable, value.replace("${{ matrix.shard }}", str(shard)))
+        outputs.append(reader.run("bash -eo pipefail search.sh"))
     assert any("1 known" in output for output in outputs), outputs
-    assert {report.suffix for report in (tmp_path / upload["with"]["path"]).iterdir()} == {".html", ".json", ".xml"}
+    assert (runner / "outputs").read_text().count("finished=true") == len(shards)
+    assert {report.suffix for report in runner.glob("quorate-reports.*/*")} == {".html", ".json", ".sarif"}
