@@ -22,6 +22,8 @@ _log = logging.getLogger(__name__)
 _POLL_INTERVAL = 1 * SECOND
 _HOSTS = ("DNS", "IP Address")
 """The kinds of subject alternative names that identify a host."""
+_CA_MD_TOO_WEAK = 68
+"""OpenSSL's X509_V_ERR_CA_MD_TOO_WEAK."""
 _MODES = {NONE: ssl.CERT_NONE, OPTIONAL: ssl.CERT_OPTIONAL, REQUIRED: ssl.CERT_REQUIRED}
 
 
@@ -270,12 +272,31 @@ def _load_weak(source: Source, context: ssl.SSLContext) -> None:
     Java also accepts SHA-1, which OpenSSL 3 accepts only at level 0. That level checks nothing, so it is used only if
     the server's own certificate needs it.
     """
-    _set_security_level(context, 1)
+    _set_security_level(context, 0 if _has_weak_digest(source) else 1)
+    source.load(context)
+
+
+def _has_weak_digest(source: Source) -> bool:
+    """Return whether OpenSSL refuses the digest of a source's own certificate at level 1. Raises UsageError.
+
+    OpenSSL 3.0 refuses it when it is loaded, and 3.6 only when a peer verifies it. So this makes a handshake in memory.
+    """
+    server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname = False
+    requests, responses = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
-        source.load(context)
+        for context in server, client:
+            _set_security_level(context, 1)
+            source.load(context)
+        connecting = client.wrap_bio(responses, requests)
+        for end in connecting, server.wrap_bio(requests, responses, server_side=True), connecting:
+            with suppress(ssl.SSLWantReadError):
+                end.do_handshake()
     except _WeakDigestError:
-        _set_security_level(context, 0)
-        source.load(context)
+        return True
+    except ssl.SSLError as error:
+        return getattr(error, "verify_code", 0) == _CA_MD_TOO_WEAK
+    return False
 
 
 def _set_security_level(context: ssl.SSLContext, level: int) -> None:

@@ -34,7 +34,7 @@ def security_level(folder: Path, bits: int, digest: str) -> int:
         f"x509 -req -{digest} -in request.pem -CA ca.pem -CAkey ca.key -set_serial 1 -out own.pem",
     ):
         subprocess.run(["openssl", *arguments.split()], cwd=folder, check=True, capture_output=True)
-    files = PemFiles(certificate=str(folder / "own.pem"), key=str(folder / "key.pem"), authority="")
+    files = PemFiles(certificate=str(folder / "own.pem"), key=str(folder / "key.pem"), authority=str(folder / "ca.pem"))
     made: list[ssl.SSLContext] = []
 
     def make() -> ssl.SSLContext:
@@ -47,8 +47,8 @@ def security_level(folder: Path, bits: int, digest: str) -> int:
 
 @pytest.mark.slow
 def test_a_broker_lowers_the_security_level_only_as_needed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(UsageError, match="too weak"):
-        security_level(tmp_path, 2048, "sha1")
+    with pytest.raises(UsageError, match="too small"):
+        security_level(tmp_path, 1024, "sha256")
     monkeypatch.setenv(WEAK_CERTIFICATES, "1")
     assert security_level(tmp_path, 1024, "sha256") == 1
     assert security_level(tmp_path, 1024, "sha1") == 0
