@@ -15,11 +15,18 @@ TIMEOUT: Final = 1 * MINUTE
 """The default timeout of a call."""
 
 
+class _EventLoop(asyncio.SelectorEventLoop):
+    """An event loop whose timers expire even while the time is frozen."""
+
+    def time(self) -> float:
+        return real_clock.monotonic()
+
+
 class BlockingClient:
     """Runs client coroutines on a thread that starts with the first call."""
 
     def __init__(self) -> None:
-        self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster is closed"), real_clock.EventLoop)
+        self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster is closed"), _EventLoop)
 
     def run(self, work: Coroutine[Any, Any, Value], timeout: float = TIMEOUT / SECOND) -> Value:
         """Run ``work`` on the thread, and return its result or raise its exception. Raises TimeoutError."""
