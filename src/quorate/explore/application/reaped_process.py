@@ -32,7 +32,8 @@ class ReapedProcess:
             for end in (self._socket, theirs):
                 end.setblocking(True)
             self._reaper = subprocess.Popen(
-                interpreter.command("-m", "quorate.explore.application.reaper", *argv),
+                # The hook for stacks has a thread in the reaper too, about which its fork would warn.
+                interpreter.command("-Wignore", "-m", "quorate.explore.application.reaper", *argv),
                 stdin=theirs.fileno(),
                 stdout=self._output,
                 stderr=subprocess.STDOUT,
