@@ -10,6 +10,7 @@ import fcntl
 import os
 import resource
 import select
+import selectors
 import signal
 import socket
 import sys
@@ -102,10 +103,10 @@ def install() -> None:
             delattr(module, name)
             if name in getattr(module, "__all__", ()):
                 module.__all__.remove(name)
-    # ``socket`` has imported this module, which has chosen epoll.
-    selectors = vars(sys.modules["selectors"])
-    selectors["DefaultSelector"] = selectors["PollSelector"]
-    del selectors["EpollSelector"]
+    # These modules have already chosen epoll and sched_getaffinity.
+    vars(selectors).update(DefaultSelector=selectors.PollSelector)
+    del vars(selectors)["EpollSelector"]
+    vars(os).update(process_cpu_count=os.cpu_count)
     vars(socket).update(TCP_KEEPALIVE=keep_idle)
     vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=control)
     vars(os).update(stat=stat, fsync=fsync)

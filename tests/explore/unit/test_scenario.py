@@ -55,7 +55,7 @@ def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
         ("actions", "{accept = ['x']}", "actions.accept: expected this key above the first table"),
         ("env", "{DEBUG = 1}", "env.DEBUG: expected a string"),
         ("http", "{'POST /a' = {status = 7}}", "http.POST /a.status: expected a number from 200"),
-        ("quiet", "", "expected a scenario in TOML"),
+        ("quiet", "", "invalid TOML"),
     ],
 )
 def test_a_mistake_names_its_key(tmp_path: Path, key: str, value: str, message: str) -> None:

@@ -179,7 +179,7 @@ def test_request_that_waits_too_long_for_a_thread_gets_503(bank: Bank, coordinat
 
 @pytest.mark.parametrize("during", ["function", "commit"])
 def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, during: str) -> None:
-    """A thread outlives the cancellation of its request. The coordinator's connections are in autocommit mode."""
+    """A request is cancelled while its thread works. The coordinator's connections are in autocommit mode."""
     app, entered, cancelled, ended = FastAPI(), threading.Event(), threading.Event(), threading.Event()
 
     def pause(*_: object) -> None:
@@ -212,7 +212,7 @@ def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, durin
             request = asyncio.create_task(client.post("/"))
             assert await asyncio.to_thread(entered.wait, TRANSACTION_TIMEOUT)
             request.cancel()
-            await asyncio.wait([request], timeout=0.05 if during == "commit" else None)
+            await asyncio.wait([request], timeout=0.05)
             cancelled.set()
             await asyncio.wait([request])
             assert request.cancelled()
@@ -223,7 +223,7 @@ def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, durin
     # A server releases the locks of a closed connection a little later.
     bank.pg_run("select * from accounts for update")
     bank.my_run("select * from accounts for update")
-    assert ended_first == [during == "commit"]
+    assert ended_first == [True]  # anyio waits for the function's thread, and Quorate for that of the commit.
     bank.check(moved=7 if during == "commit" else 0)
 
 

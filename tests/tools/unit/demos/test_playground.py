@@ -22,6 +22,11 @@ RULES = {
 CHALLENGES = [(name, number) for name, each in PLAYGROUNDS.items() for number in range(len(each.challenges))]
 WEIGHTS = dict.fromkeys(Verb, 1) | dict.fromkeys((Verb.WRITE, Verb.REPAIR, Verb.RESTART, Verb.WAIT, Verb.ACT), 4)
 WEIGHTS[Verb.DELIVER] = 40
+RARE = {
+    zab.KEEP_COMMITTED: ("zab", "deliver w3 deliver p13 p23 k1 k2 e1 e2 r1 r2 run h13 h23"),
+    two_phase_commit.RECHECK: ("2pc", "w1 d12 d13 d21 d31 k3 e3 r3"),
+}
+"""The rules that random moves seldom reach, each with its playground and the moves that lead to it."""
 QUICK = ("paxos", "zab", "2pc")
 """The playgrounds in which CI makes 100,000 moves."""
 HARMFUL = {
@@ -124,8 +129,7 @@ def test_800_random_moves_do_only_the_harm_that_the_original_allows(name: str) -
 )
 def test_100_000_random_moves_apply_every_rule_and_do_no_other_harm(name: str) -> None:
     applied = set().union(*(play_at_random(name, seed) for seed in range(100_000 // session.MOVES_MAX)))
-    rare = zab.KEEP_COMMITTED  # It has its own test.
-    assert applied - {None, rare} == RULES[name] - {rare}
+    assert applied - {None, *RARE} == RULES[name] - RARE.keys()
 
 
 @pytest.mark.soak
@@ -227,14 +231,16 @@ def test_a_loss_is_seen_although_erased_members_count_their_ballots_anew(name: s
     assert "a leader that lacked the acknowledged write A" in world.violation["en"]
 
 
-def test_a_zab_member_says_why_it_refuses_to_discard_committed_entries() -> None:
-    world = PLAYGROUNDS["zab"].world()
-    session.expand(world, "deliver w3 deliver p13 p23 k1 k2 e1 e2 r1 r2 run h13 h23")
+@pytest.mark.parametrize("rule", RARE)
+def test_a_rare_rule_applies_after_its_moves(rule: Rule) -> None:
+    name, script = RARE[rule]
+    world = PLAYGROUNDS[name].world()
+    session.expand(world, script)
     rules: list[Rule | None] = []
     while len(rules) < 100 and (move := world.next_move()):
         world.play(move)
         rules.append(world.rule)
-    assert zab.KEEP_COMMITTED in rules
+    assert rule in rules
 
 
 def test_a_bug_in_a_flow_is_not_shown_as_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -247,7 +253,7 @@ def test_a_bug_in_a_flow_is_not_shown_as_a_fault(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize("name", PLAYGROUNDS)
 def test_each_rule_has_its_source(name: str) -> None:
     for rule in RULES[name]:
-        assert f"def {re.split('[.:]', rule.source)[-1]}(" in session.source_of(rule.source)["code"]
+        assert re.search(rf"def {re.split('[.:]', rule.source)[-1]}\b", session.source_of(rule.source)["code"])
 
 
 @pytest.mark.parametrize(
