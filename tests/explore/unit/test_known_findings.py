@@ -56,6 +56,20 @@ def test_each_assumption_has_one_finding_which_hides_no_other() -> None:
     assert [len(found.outcomes) for found in result.findings] == [2, 1, 1]
 
 
+def test_a_harmless_failed_read_covers_no_other_damage() -> None:
+    harmless = replace(LOST, assumption=Assumption(Anomaly.FAILED_READ, "users"))
+    harmful = replace(harmless, difference=Difference((Change(ChangeKind.EXTRA, row("payouts", id=1)),), ("pay",)))
+    assert accept_line([harmless]) == "assume | failed_read | users | missing orders"
+    assert [verdict(one, accept_line([harmless])) for one in (harmless, harmful)] == [Verdict.ACCEPTED, Verdict.WRONG]
+    assert {verdict(one, accept_line([harmless, harmful])) for one in (harmless, harmful)} == {Verdict.ACCEPTED}
+    baseline = Known(baseline=lines_of(harmless))
+    assert [baseline.judge(one).verdict for one in (harmless, harmful)] == [Verdict.KNOWN, Verdict.WRONG]
+    result = Result("shop")
+    for outcome in harmless, harmful:
+        result.add(outcome)
+    assert len(result.findings) == 2
+
+
 def test_accept_covers_no_worse_rank() -> None:
     milder = replace(LOST, severity=Severity.WRONG_DATA)
     assert verdict(milder, accept_line([LOST])) is Verdict.ACCEPTED

@@ -192,7 +192,8 @@ class Finding:
     def explains(self, outcome: ExperimentOutcome) -> bool:
         """Return whether an outcome has the same cause, and is no worse."""
         if own := self.outcome.assumed:
-            return own == outcome.assumed and outcome.severity >= self.outcome.severity
+            has_other_damage = own.anomaly is Anomaly.FAILED_READ and not outcome.damaged <= self.outcome.damaged
+            return own == outcome.assumed and outcome.severity >= self.outcome.severity and not has_other_damage
         is_listed = Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity
         has_same_cause = any(outcome.cause.id == known.cause.id for known in self.outcomes)
         return is_listed or (has_same_cause and self._is_no_worse(outcome))

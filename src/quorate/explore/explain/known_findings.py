@@ -3,7 +3,8 @@
 Every line names the damaged tables or columns, so that it never covers other data. A baseline line also names the
 severity and the requests. It contains no values, ids or statements, so it stays valid after a new recording and after
 most code changes. An ``accept`` line names one statement instead. A doubt has the same line in both places.
-So has an assumption, whose line covers only the experiments that break it.
+So has an assumption, whose line covers only the experiments that break it. Any read fails some day, so the line of a
+failed read also names the damage that the team can live with.
 """
 
 import re
@@ -18,7 +19,7 @@ from quorate.common.text_table import printable
 from quorate.errors import UsageError
 from quorate.explore.common.data import Change, EntryKind
 from quorate.explore.common.footprints import stable_name
-from quorate.explore.explain.causes import Assumption
+from quorate.explore.explain.causes import Anomaly, Assumption
 from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict, stable_resource
 from quorate.explore.judge.tolerances import Excuse
 from quorate.explore.secrets import MASK
@@ -36,7 +37,7 @@ class Known(NamedTuple):
 
     def judge(self, outcome: ExperimentOutcome) -> ExperimentOutcome:
         """Return a wrong or doubtful outcome with the verdict that these lines give it."""
-        if _assumes(self.accepted, outcome.assumption):
+        if _assumes(self.accepted, outcome):
             return replace(outcome, verdict=Verdict.ACCEPTED, excuses=())
         guesses = [guess for guess in outcome.guesses if not _has_all(self.accepted, doubt_lines([guess]))]
         unknown = [guess for guess in guesses if not _has_all({*self.accepted, *self.baseline}, doubt_lines([guess]))]
@@ -50,7 +51,7 @@ class Known(NamedTuple):
         return replace(outcome, verdict=Verdict.KNOWN if is_unaccepted or guesses else Verdict.ACCEPTED)
 
     def _lists(self, outcome: ExperimentOutcome) -> bool:
-        return _assumes(self.baseline, outcome.assumption) or _has_all(self.baseline, _damage_lines(outcome))
+        return _assumes(self.baseline, outcome) or _has_all(self.baseline, _damage_lines(outcome))
 
     def _lines_for_cause(self, outcome: ExperimentOutcome) -> list[re.Match[str]]:
         lines = filter(None, map(_FINDING.fullmatch, () if outcome.failure else self.accepted))
@@ -73,7 +74,9 @@ class Known(NamedTuple):
 def accept_line(outcomes: Sequence[ExperimentOutcome]) -> str:
     """Return the item for ``accept`` that covers some wrong outcomes with one cause."""
     if broken := [outcome.assumption for outcome in outcomes if outcome.assumption]:
-        return _assumption_line(min(broken, key=lambda assumption: assumption.seconds))
+        weakest = min(broken, key=lambda assumption: assumption.seconds)
+        damage = _accepted_damage(outcomes) if weakest.anomaly is Anomaly.FAILED_READ else ()
+        return _SEPARATOR.join([_assumption_line(weakest), *sorted(damage)])
     cause, rank = outcomes[0].cause, min(outcome.severity for outcome in outcomes).value
     place = _one_line(cause.place)
     return _SEPARATOR.join([f"rank {rank} at {place} #{cause.id}", *sorted(_accepted_damage(outcomes))])
@@ -86,7 +89,7 @@ def doubt_lines(guesses: Iterable[Excuse]) -> set[str]:
 
 def lines_of(outcome: ExperimentOutcome) -> set[str]:
     """Return the lines that the baseline must contain for this wrong outcome to count as known."""
-    return {_assumption_line(outcome.assumption)} if outcome.assumption else _damage_lines(outcome)
+    return {accept_line([outcome])} if outcome.assumption else _damage_lines(outcome)
 
 
 def _assumption_line(assumption: Assumption) -> str:
@@ -94,13 +97,21 @@ def _assumption_line(assumption: Assumption) -> str:
     return _SEPARATOR.join(["assume", assumption.anomaly.name.lower(), _one_line(assumption.subject), *size])
 
 
-def _assumes(known: Collection[str], assumption: Assumption | None) -> bool:
-    """Return whether a line states an assumption. What never takes 10 s does not take 30 s either."""
-    if assumption is None:
+def _assumes(known: Collection[str], outcome: ExperimentOutcome) -> bool:
+    """Return whether a line states the broken assumption. What never takes 10 s does not take 30 s either."""
+    if (assumption := outcome.assumption) is None:
         return False
+    if assumption.anomaly is Anomaly.FAILED_READ:
+        return _has_all(_for_each_damage(known), _for_each_damage([accept_line([outcome])]))
     sizes = {int(size[1]) for line in known if (size := re.search(r" \| ([1-9][0-9]{0,9}) s$", line))}
     implying = {assumption.seconds, *(size for size in sizes if size < assumption.seconds)}
     return any(_has_all(known, [_assumption_line(assumption._replace(seconds=size))]) for size in implying)
+
+
+def _for_each_damage(lines: Iterable[str]) -> list[str]:
+    """Split the lines of failed reads into lines that name only one damage."""
+    rows = [line.split(_SEPARATOR) for line in lines]
+    return [_SEPARATOR.join([*parts[:3], item]) for parts in rows for item in parts[3:]]
 
 
 def _damage_lines(outcome: ExperimentOutcome) -> set[str]:
