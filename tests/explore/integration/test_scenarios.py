@@ -26,7 +26,7 @@ def test_a_lost_update_is_found_and_a_failed_action_is_not_accused(tmp_path: Pat
     output = explore(server(tmp_path, "count", QUICK), 1, "--jobs=2", *reports)
     assert "pause at web: redis SET count (go and go)" in output
     counts = json.loads((tmp_path / "result.json").read_text())["counts"]
-    assert f"1 finding from 1 race and {5 - counts['equivalent']} faults" in output
+    assert f"1 finding from 1 race and {6 - counts['equivalent']} faults" in output
     assert len(ElementTree.parse(xml).findall(".//failure")) == 1
     assert "<svg" in page.read_text()
 

@@ -18,7 +18,7 @@ def test_redis_is_reset_by_the_command(tmp_path: Path) -> None:
             [sys.executable, "-I", str(ROOT / "tests/explore/support/scenario_app.py"), "call", "FLUSHALL"]
         )
         output = explore(server(tmp_path, "count", QUICK), 1, f"--upstream={servers}", f"--reset={reset}")
-    assert "1 finding from 1 race and 3 faults" in output
+    assert "1 finding from 1 race and 4 faults" in output
 
 
 @pytest.mark.parametrize("findings", [1, 0], ids=["bug", "twin"])

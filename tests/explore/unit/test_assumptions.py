@@ -9,7 +9,10 @@ from quorate.explore.application.workload import AppTraits, Point, Step, Workloa
 from quorate.explore.common.footprints import named_footprint
 from quorate.explore.plan import order
 from quorate.explore.scenario import load
+from quorate.explore.services import traits_of
 from quorate.explore.services.traits import SentRecord
+from quorate.faults.protocols.postgres import OPERATIONS, PostgresRequest
+from quorate.faults.protocols.sql import analyze
 
 APPS = {"web": AppTraits(), "stock": AppTraits(), "worker": AppTraits(is_web_app=False, works_in_background=True)}
 
@@ -51,7 +54,47 @@ def test_a_worker_is_paused_up_to_the_end_of_its_job(tmp_path: Path) -> None:
     assert planned(tmp_path, "long pause", job) == [("stock", ""), ("jobs", "")]
 
 
-def test_a_read_fails_only_if_a_write_follows(tmp_path: Path) -> None:
+def test_a_worker_that_holds_a_lock_also_meets_the_next_job(tmp_path: Path) -> None:
+    take, lock = (write(name, app="worker")._replace(may_take_key=True) for name in ("jobs", "lock"))
+    work = [write("stock", app="worker"), write("lock", "DEL", app="worker")]
+    assert ("stock", "a") in planned(tmp_path, "long pause", [write("jobs"), take, lock, *work])
+    unlocked = [write("jobs"), take, work[0], write("jobs", "DEL", app="worker")]
+    assert planned(tmp_path, "long pause", unlocked) == [("stock", ""), ("jobs", "")]
+
+
+def test_an_earlier_key_does_not_hide_a_lock(tmp_path: Path) -> None:
+    key, lock = (write(name)._replace(may_take_key=True) for name in ("key", "lock"))
+    locked = [lock, write("stock"), write("lock", "DEL")]
+    assert ("stock", "b") in planned(tmp_path, "long pause", [key, *locked, write("key", "DEL")], locked)
+
+
+@pytest.mark.parametrize(
+    ("statement", "is_claim"),
+    [
+        ("UPDATE shelves SET busy_till = $1 WHERE busy_till IS NULL OR busy_till < now()", True),
+        ('UPDATE shelves SET "taken_at" = now() WHERE "shelves"."taken_at" + interval \'9 s\' <= now()', True),
+        ("UPDATE shelves s SET busy_till = $1 WHERE now() > s.busy_till", True),
+        ("UPDATE stock SET amount = amount - 1 WHERE amount >= 1", False),
+        ("UPDATE orders SET status = $1 WHERE status <> $1 AND due < now()", False),
+    ],
+)
+def test_a_lease_in_a_row_may_have_any_name(statement: str, *, is_claim: bool) -> None:
+    script = analyze(statement)
+    request = PostgresRequest("", {}, statements=script.statements)
+    request.describe([script], (), OPERATIONS)
+    assert traits_of("postgres").may_take_key(request) is is_claim
+
+
+def test_a_read_fails_in_an_action_that_writes_nothing(tmp_path: Path) -> None:
+    assert planned(tmp_path, "failed read", [read("bans")]) == [("bans", "")]
+
+
+def test_a_read_fails_also_when_its_statement_is_sent_again(tmp_path: Path) -> None:
+    steps = [read("user"), read("user")._replace(occurrence=2), write("stock")]
+    assert planned(tmp_path, "failed read", steps) == [("user", "")] * 2
+
+
+def test_a_read_after_the_last_write_does_not_fail(tmp_path: Path) -> None:
     assert planned(tmp_path, "failed read", [read("limit"), write("stock"), read("total")]) == [("limit", "")]
 
 
@@ -81,6 +124,17 @@ def test_a_record_is_late_only_if_a_related_one_can_overtake_it(
 ) -> None:
     actions = send("events", keys[0], b'{"id": 7}'), send(topic, keys[1], value)
     assert planned(tmp_path, "late record", *actions, settings=settings) == [("events", "b")] * is_planned
+
+
+def test_each_record_of_one_request_is_late_once(tmp_path: Path) -> None:
+    produce, work = send("events", None, b"7 new")
+    records = tuple(SentRecord.of("events", None, value) for value in (b"7 new", b"7 paid", b"7 sent"))
+    assert len(planned(tmp_path, "late record", [produce._replace(messages=records), work])) == 3
+
+
+def test_binary_records_without_a_key_may_be_related(tmp_path: Path) -> None:
+    actions = send("events", None, b"\x08\x07\x12\x04paid"), send("events", None, b"\x08\x07\x12\x04sent")
+    assert planned(tmp_path, "late record", *actions) == [("events", "b")]
 
 
 @pytest.mark.parametrize(("unordered", "expected"), [("['a', 'b']", [("state", "b")]), ("['a']", []), ("[]", [])])

@@ -42,9 +42,9 @@ def test_a_point_keeps_its_script_but_no_generated_name() -> None:
 @pytest.mark.parametrize(
     ("steps", "kinds"),
     [
-        ([read("a"), read("b")], []),
+        ([read("a"), read("b")], [FAILED_READ] * 2),
         ([write("a")], FAILURES),
-        ([read("a"), write("a")], [PAUSE, *FAILURES, FAILED_READ]),
+        ([read("a"), write("a")], [PAUSE, *FAILURES, FAILED_READ, FAILED_READ]),
         ([write("a")._replace(is_transaction=True)], [PAUSE_COMMIT, *FAILURES]),
         ([write("a")._replace(in_session=True)], [*FAILURES[:2], EXPIRY, *FAILURES[2:]]),
         ([write("a")._replace(occurrence=OCCURRENCES + 1)], []),

@@ -397,7 +397,7 @@ class Traffic:
             in_session=bool(call.tap.sessions),
             digest=_digest(call.request),
             may_be_lost=call.point.traits.may_lose(call.request, uses_sentinel=call.tap.uses_sentinel()),
-            may_take_key=is_effect and call.point.traits.may_take_key(call.request),
+            may_take_key=(is_effect or call.point.traits.is_sql) and call.point.traits.may_take_key(call.request),
             messages=call.point.traits.messages(call.request),
             replica=call.replica,
         )

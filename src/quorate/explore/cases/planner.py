@@ -56,6 +56,13 @@ class Planner:
             workloads, apps, races=scenario.races, scenario=scenario, has_live_clocks=self._has_live_clocks
         )
 
+    def has_experiments(self, first: Workload, second: Workload) -> bool:
+        """Return whether two requests may race, or one may follow the other while a replica is behind."""
+        if any(self.races(first, second)):
+            return True
+        has_replica = any(step.replica or step.may_be_lost for step in (*first.steps, *second.steps))
+        return has_replica and bool(self.faults_between(first, second, is_recorded_order=False))
+
     def faults_between(self, first: Workload, second: Workload, *, is_recorded_order: bool) -> list[Experiment]:
         """Return the experiments besides races that need both requests. Only the recorded order can be changed."""
         if not is_recorded_order:

@@ -230,7 +230,7 @@ class TrafficCases:
         leading = {replayed.kind.name for replayed in largest}
         for first, second in combinations(replays, 2):
             names = [first.kind.name, second.kind.name]
-            if self._selection.has_case(names) and any(self._planner.races(first.workload, second.workload)):
+            if self._selection.has_case(names) and self._planner.has_experiments(first.workload, second.workload):
                 source = self._pairs(pairs.of_two_kinds(first.kind, second.kind), names)
                 rank = 0 if first.kind.updated & second.kind.updated else 3
                 ranked.append((rank if leading.issuperset(names) else 6, source))

@@ -4,12 +4,12 @@ The messages are either Kafka's records, or the requests of a route that the sce
 """
 
 from collections.abc import Iterator, Sequence
-from itertools import combinations, product
+from dataclasses import dataclass, replace
 from typing import Final
 
 from quorate.cluster.inspection.kafka import Record
 from quorate.explore.application.events import Role
-from quorate.explore.application.workload import Step, Workload
+from quorate.explore.application.workload import OCCURRENCES, Step, Workload
 from quorate.explore.common import waits
 from quorate.explore.common.footprints import Footprint, union
 from quorate.explore.common.language import tr
@@ -63,8 +63,15 @@ async def _deliver(run: Run, action: str) -> None:
     await run.deployment.wait_until_idle(run.settle_time)
 
 
+@dataclass(frozen=True)
 class UnorderedRecords(ExperimentKind):
-    """Lets consumers get a record only after a later one, which may be in another partition or topic."""
+    """Lets consumers get a record only after another one, which may be in another partition or topic.
+
+    Each record of a task gets its turn, because a client need not send them in the order in which it was given them.
+    """
+
+    position: int = 0
+    """The number of the task's records that precede the late one in its topic."""
 
     keeps_order = reorders = True
 
@@ -73,15 +80,22 @@ class UnorderedRecords(ExperimentKind):
         if (scenario := surroundings.scenario) is None or workload.is_timer:
             return
         own, work = _sent(workload), _consumers_work(workload)
-        pairs = {"": list(combinations(own, 2)) if work else []}
-        for other in surroundings.competitors:
-            if other.schedule != workload.schedule and work.conflicts_with(_consumers_work(other)):
-                pairs[str(other.schedule[-1])] = list(product(own, _sent(other)))
-        for competitor, some in pairs.items():
-            steps = {step: first.topic for (step, first), (_, then) in some if _may_overtake(first, then, scenario)}
-            for step, topic in steps.items():
-                assumption = Assumption(Anomaly.REORDERED_RECORDS, topic)
-                yield Experiment(workload.schedule, LATE_RECORD, step, competitor, assumption=assumption)
+        following = {
+            str(other.schedule[-1]): _sent(other)
+            for other in surroundings.competitors
+            if other.schedule != workload.schedule and work.conflicts_with(_consumers_work(other))
+        }
+        for index, (step, record) in enumerate(own):
+            position = sum(earlier.topic == record.topic for _, earlier in own[:index])
+            is_first = not position and record == step.messages[0]
+            kind = replace(LATE_RECORD, key=f"LATE_RECORD {record.topic} {position}", position=position)
+            rivals = {"": own[:index] + own[index + 1 :] if work else [], **following}
+            for competitor, sent in rivals.items() if position < OCCURRENCES else ():
+                if any(_may_overtake(record, other, scenario) for _, other in sent):
+                    assumption = Assumption(Anomaly.REORDERED_RECORDS, record.topic)
+                    yield Experiment(
+                        workload.schedule, LATE_RECORD if is_first else kind, step, competitor, assumption=assumption
+                    )
 
     async def perform(self, experiment: Experiment, run: Run) -> str | None:
         assert experiment.assumption is not None
@@ -96,17 +110,13 @@ class UnorderedRecords(ExperimentKind):
             await run.wait_until_blocked(run.call(experiment.competitor))
             await deployment.wait_until_idle(run.quiet)
         records = await deployment.servers.records()
-        pairs = (
-            product(own, [each for each in records if each not in own])
-            if experiment.competitor
-            else combinations(own, 2)
+        rivals = [each for each in records if each not in own] if experiment.competitor else own
+        overtaken = any(
+            late.delay(earlier, later, records)
+            for earlier in [each for each in own if each.topic == topic][self.position :][:1]
+            for later in reversed(rivals)
+            if _may_overtake(_message(earlier), _message(later), deployment.scenario)
         )
-        overtaken = [
-            earlier
-            for earlier, later in pairs
-            if earlier.topic == topic and _may_overtake(_message(earlier), _message(later), deployment.scenario)
-            if late.delay(earlier, later, records)
-        ]
         if overtaken:
             run.traffic.note(topic, tr("delivers a record only after a later one"))
             await deployment.wait_at_most(waits.TIMER_WAIT, lambda: late.has_delivered)

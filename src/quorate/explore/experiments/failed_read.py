@@ -6,7 +6,7 @@ from typing import Final
 from quorate.explore.application.events import Role
 from quorate.explore.application.traffic import Call, Injection, Target
 from quorate.explore.application.workload import Step, Workload
-from quorate.explore.common.footprints import stable_name
+from quorate.explore.common.footprints import Footprint, stable_name
 from quorate.explore.experiments.failed_request import wait_for_retries
 from quorate.explore.explain.causes import Anomaly, Assumption
 from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
@@ -19,17 +19,21 @@ _TIMEOUTS: Final = {"postgres": "query_canceled", "mysql": "query_interrupted"}
 
 
 class FailedRead(ExperimentKind):
-    """Makes the first occurrence of each read fail, if its app still has something to write."""
+    """Makes a read fail, if its result may decide what its app writes."""
 
     comes_last = True
 
     @classmethod
     def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
         for index, step in enumerate(workload.steps):
-            if _is_read(step) and any(
+            precedes_write = any(
                 later.point.app == step.point.app for later in workload.steps[index:] if later.is_effect
-            ):
+            )
+            # If an action writes nothing, one of its reads may be the reason.
+            if _is_read(step) and (precedes_write or not workload.effects):
                 yield Experiment(workload.schedule, FAILED_READ, step)
+        if (check := _check_for_own_write(workload)) and not workload.is_timer:
+            yield Experiment((*workload.schedule, workload.schedule[-1]), FAILED_READ, check)
 
     async def prepare(self, experiment: Experiment, run: Run) -> Target:
         def fail_again(call: Call, exchange: Exchange) -> Fault | None:
@@ -56,7 +60,14 @@ class FailedRead(ExperimentKind):
 
 def _is_read(step: Step) -> bool:
     is_query = step.point.operation == "SELECT" and bool(step.point.resources)  # It may lock rows, which is a write.
-    return (is_query or not step.footprint.writes) and not (step.is_effect or step.is_poll) and step.occurrence == 1
+    return (is_query or not step.footprint.writes) and not (step.is_effect or step.is_poll)
+
+
+def _check_for_own_write(workload: Workload) -> Step | None:
+    """Return the read that would tell a repeated request that its work is done. The first time, it finds nothing."""
+    written = Footprint(writes=workload.footprint.writes)
+    first = next((step for step in workload.steps if step.footprint.conflicts_with(written)), None)
+    return first if first and first.in_request and _is_read(first) and workload.effects else None
 
 
 def _error(exchange: Exchange, name: str) -> Fault:

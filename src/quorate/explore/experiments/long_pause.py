@@ -8,7 +8,7 @@ import math
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.explore.application.workload import AppTraits, Step, Workload
 from quorate.explore.common import waits
@@ -25,6 +25,12 @@ _LEASE_WORD: Final = re.compile("lease|lock|claim|expir|until|deadline|timeout|h
 """Matches the statements with which a request may claim a row. Any write of a worker may be a claim."""
 
 
+class _Lease(NamedTuple):
+    assumption: Assumption
+    is_on_server: bool
+    """Whether only its server's clock can end it."""
+
+
 class LongPause(ExperimentKind):
     """Lets the lease of a frozen process end. Its timers do not fire, so it neither renews nor times out."""
 
@@ -33,31 +39,32 @@ class LongPause(ExperimentKind):
         for name, app in (
             surroundings.apps.items() if surroundings.allows_races and surroundings.has_live_clocks else ()
         ):
-            for step, claim in _writes_under_lease(workload, name, app).items() if app.has_second_copy else ():
-                rivals = [
-                    str(other.schedule[-1])
-                    for other in surroundings.competitors
-                    if any(_is_same_data(claim, effect) for effect in other.effects)
-                ]
-                for rival in rivals if step.in_request else [""]:
-                    yield Experiment(
-                        workload.schedule, LONG_PAUSE, step, rival, (name,), workload.footprint, related=claim
-                    )
+            for step, claims in _writes_under_lease(workload, name, app).items() if app.has_second_copy else ():
+                pause = Experiment(workload.schedule, LONG_PAUSE, step, "", (name,), workload.footprint)
+                if not step.in_request:
+                    yield pause._replace(related=(claims[0],))  # The second worker may take over the same job.
+                locks = [claim for claim in claims if claim.in_request or not _takes_job(claim, workload)]
+                for other in surroundings.competitors:
+                    shared = [lock for lock in locks if any(_is_same_data(lock, effect) for effect in other.effects)]
+                    if shared:
+                        yield pause._replace(competitor=str(other.schedule[-1]), related=tuple(shared))
 
     async def perform(self, experiment: Experiment, run: Run) -> str | None:
         deployment, holders = run.deployment, run.senders()
-        found = await _lease(experiment, run)
-        if found is None:
+        leases = [lease for claim in experiment.related if (lease := await _lease(claim, run))]
+        leases = [lease for lease in leases if lease.assumption.seconds] or leases
+        if not leases:
             run.resume()
             return NEEDLESS
-        run.assumption, is_on_server = found
+        # Any of them may be the one that keeps others out. So all must end, and only the shortest is safe to assume.
+        run.assumption = min((lease.assumption for lease in leases), key=lambda assumption: assumption.seconds)
+        longest = max(lease.assumption.seconds for lease in leases)
         for copy in holders:
             copy.process.freeze()
             run.traffic.note(copy.tap.name, tr("freezes until its lease has ended"))
         try:
-            await _let_lease_end(
-                run, run.assumption.seconds + 1 if run.assumption.seconds else waits.LEASE, is_on_server=is_on_server
-            )
+            is_on_server = all(lease.is_on_server for lease in leases)
+            await _let_lease_end(run, longest + 1 if longest else waits.LEASE, is_on_server=is_on_server)
             untested_reason = await compete(experiment, run)
             if not experiment.competitor and not untested_reason:
                 await _wait_for_successor(experiment, run)
@@ -75,10 +82,19 @@ def _is_same_data(claim: Step, step: Step) -> bool:
     return claim.point.service == step.point.service and not claim.point.names.isdisjoint(step.point.names)
 
 
-def _writes_under_lease(workload: Workload, name: str, app: AppTraits) -> dict[Step, Step]:
-    """Return the writes of an app that a lease may protect, each with the effect that has taken it."""
+def _takes_job(claim: Step, workload: Workload) -> bool:
+    """Return whether a worker's claim is on its queue. Unlike a lock, that does not keep the next job out."""
+    is_fed = any(step.in_request and _is_same_data(claim, step) for step in workload.effects)
+    return claim.is_poll or is_fed or not claim.may_take_key
+
+
+def _writes_under_lease(workload: Workload, name: str, app: AppTraits) -> dict[Step, list[Step]]:
+    """Return the writes of an app that leases may protect, each with the effects that have taken them.
+
+    ``may_take_key`` marks the effects that look like a lock.
+    """
     own = [step for step in workload.steps if step.point.app == name]
-    found: dict[Step, Step] = {}
+    found: dict[Step, list[Step]] = {}
     began = 0
     for index, claim in enumerate(own):
         if not claim.is_effect:
@@ -93,20 +109,21 @@ def _writes_under_lease(workload: Workload, name: str, app: AppTraits) -> dict[S
             held = later[: ends[-1] - (not claim.point.traits.is_sql)]
         else:
             continue
-        found = dict.fromkeys((step for step in held if step.in_request == claim.in_request), claim) | found
-    return {step: claim for step, claim in found.items() if step.footprint.writes and not step.is_poll}
+        for step in held:
+            if step.in_request == claim.in_request and step.footprint.writes and not step.is_poll:
+                found.setdefault(step, []).append(claim._replace(may_take_key=is_lock))
+    return found
 
 
 def _may_take_lease(transaction: Sequence[Step]) -> bool:
     commit = transaction[-1]
     writes = [step for step in transaction if step.footprint.writes and _is_same_data(commit, step)]
-    return commit.may_take_key or any(_LEASE_WORD.search(step.point.variant.lower()) for step in writes)
+    return any(step.may_take_key or _LEASE_WORD.search(step.point.variant.lower()) for step in writes)
 
 
-async def _lease(experiment: Experiment, run: Run) -> tuple[Assumption, bool] | None:
-    """Return the lease that the paused process holds, if any, and whether only its server's clock can end it."""
-    claim, clocks = experiment.related, run.deployment.application.clocks
-    assert claim is not None
+async def _lease(claim: Step, run: Run) -> _Lease | None:
+    """Return the lease that the paused process has taken with an effect, if any."""
+    clocks = run.deployment.application.clocks
     assert clocks is not None
     seed, kind = set(run.seed), EntryKind.ROW if claim.point.traits.is_sql else EntryKind.KEY
     data = [entry for entry in await run.deployment.servers.read() if entry.kind is kind]
@@ -119,11 +136,12 @@ async def _lease(experiment: Experiment, run: Run) -> tuple[Assumption, bool] | 
         ends = [(seconds, entry) for entry in entries for seconds in _remaining(entry, now) if seconds <= waits.LEASE]
         if ends:
             seconds, entry = min(ends, key=lambda end: (end[1].ttl is None, end[0]))
-            return Assumption(Anomaly.EXPIRED_LEASE, stable_resource(entry), math.ceil(seconds)), bool(entry.ttl)
+            assumption = Assumption(Anomaly.EXPIRED_LEASE, stable_resource(entry), math.ceil(seconds))
+            return _Lease(assumption, is_on_server=bool(entry.ttl))
     # If the data has only the start of a lease, its length is a setting of the application.
     started = [entry for entry in claimed if any(abs(time - now) < waits.SLOW_TIMER for time in stored_times([entry]))]
     if started and not any(entry.ttl or (claim.in_request and _remaining(entry, now)) for entry in started):
-        return Assumption(Anomaly.EXPIRED_LEASE, min(map(stable_resource, started))), False
+        return _Lease(Assumption(Anomaly.EXPIRED_LEASE, min(map(stable_resource, started))), is_on_server=False)
     return None
 
 

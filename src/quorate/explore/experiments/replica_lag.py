@@ -1,11 +1,11 @@
 """A replica lags: from one commit on, the reads at its address see the data as it was before that commit.
 
 The address leads to the same server as the primary's. For each such read, the search therefore holds all other
-requests, and puts the earlier data of the read's tables in place until the server has responded.
+requests, and puts the earlier data of the replica's tables in place until the server has responded.
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from quorate.explore.application.events import Role
@@ -13,7 +13,7 @@ from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.traffic import Call
 from quorate.explore.application.workload import Step, Workload
 from quorate.explore.common import waits
-from quorate.explore.common.footprints import Footprint
+from quorate.explore.common.footprints import Footprint, union
 from quorate.explore.common.language import tr
 from quorate.explore.experiments.race import published
 from quorate.explore.explain.causes import Anomaly, Assumption
@@ -23,10 +23,11 @@ from quorate.explore.services.large_table import BASELINE
 from quorate.faults import kinds
 from quorate.faults.policy import Exchange, Fault
 
-_ASKS_FOR_LAG: Final = re.compile(
-    r"pg_last_\w*replay|replay_l(sn|ag)|gtid|_pos_wait|(replica|slave) status|^WAIT\b", re.I
-)
-"""Matches the requests that ask how far a replica has got. The server's answer shows no lag, so they end it."""
+_ASKS_FOR_POSITION: Final = re.compile(r"replay_(lsn|location)|gtid|_pos_wait|^WAIT\b", re.I)
+"""Matches the requests that ask which commits a replica has. The server's answer shows no lag, so they end it.
+
+A lag in seconds is no such answer, because a replica that is only just behind lacks a commit too.
+"""
 _PREPARATIONS: Final = ("PREPARE_TRANSACTION", "XA_PREPARE")
 
 
@@ -44,7 +45,8 @@ class ReplicaLag(ExperimentKind):
             for reader, reads in readers.items() if not step.is_poll else ():
                 if replicas := [replica for replica, read in reads if read.conflicts_with(written)]:
                     assumption = Assumption(Anomaly.REPLICA_LAG, min(replicas))
-                    yield Experiment(workload.schedule, REPLICA_LAG, step, reader, assumption=assumption)
+                    data = union(read for _, read in reads)
+                    yield Experiment(workload.schedule, REPLICA_LAG, step, reader, (), data, assumption)
 
     async def perform(self, experiment: Experiment, run: Run) -> str | None:
         assert experiment.assumption is not None
@@ -52,7 +54,7 @@ class ReplicaLag(ExperimentKind):
         if run.deployment.servers.upstream_databases or not operations.isdisjoint(_PREPARATIONS):
             run.resume()
             return "the search cannot imitate a lagging replica on an upstream server, or during a two-phase commit"
-        lag = _Lag(run, experiment.assumption.subject, await run.deployment.servers.copy())
+        lag = _Lag(run, experiment.assumption.subject, await run.deployment.servers.copy(), experiment.contested)
         run.trace.on_request, run.trace.on_response = lag.hold_request, lag.hold_response
         run.traffic.note(lag.replica, tr("falls behind"))
         run.resume()
@@ -76,11 +78,11 @@ def _replica_reads(steps: Sequence[Step]) -> list[tuple[str, Footprint]]:
 
 
 class _Lag:
-    """A replica that has stopped at the data in ``old``."""
+    """A replica that has stopped at the data in ``old``. ``usual_reads`` is what the apps read there."""
 
-    def __init__(self, run: Run, replica: str, old: Snapshot) -> None:
+    def __init__(self, run: Run, replica: str, old: Snapshot, usual_reads: Footprint) -> None:
         self.replica = replica
-        self._run, self._old = run, old
+        self._run, self._old, self._usual_reads = run, old, usual_reads
         self._held: list[tuple[Call, kinds.Hold]] = []
         """The read that is next, and the requests that have arrived after it."""
         self._response: kinds.Hold | None = None
@@ -90,7 +92,7 @@ class _Lag:
         return call.replica == self.replica and bool(call.footprint) and not (call.footprint.writes or self._has_ended)
 
     def hold_request(self, call: Call, _: Exchange) -> Fault | None:
-        self._has_ended |= bool(_ASKS_FOR_LAG.search(call.request.text))
+        self._has_ended |= bool(_ASKS_FOR_POSITION.search(call.request.text))
         if not (self._is_read(call) or (self._held and call.footprint)) or call.request.blocking:
             return None
         self._held.append((call, self._hold()))
@@ -138,7 +140,10 @@ class _Lag:
             lambda: all(call in held or call.point.service != read.point.service for call in run.traffic.pending),
         )
         present = await servers.copy()
-        lagging = _with_old_tables(present, self._old, read)
+        # A transaction's first read may fix the snapshot for its later ones, so their tables must be old too.
+        others = self._usual_reads.reads - _locked(run.trace.steps) if read.point.traits.is_sql else frozenset()
+        tables = {name for _, name in read.footprint.reads | others}
+        lagging = _with_old_tables(present, self._old, read, tables)
         if lagging == present:
             return
         await servers.put_back(lagging)
@@ -149,13 +154,22 @@ class _Lag:
             await servers.put_back(present)
         if self._response:
             self._response.release()
-        if not self._has_blamed:
+        own_tables = {name for _, name in read.footprint.reads}
+        if not self._has_blamed and _with_old_tables(present, self._old, read, own_tables) != present:
             self._has_blamed = run.blame(read.operation, Role.STALE_READ)
 
 
-def _with_old_tables(present: Snapshot, old: Snapshot, read: Call) -> Snapshot:
-    """Return the data for a read. Other tables stay as they are, because open transactions may have locks there."""
-    tables = {name for _, name in read.footprint.reads}
+def _locked(steps: Sequence[Step]) -> set[tuple[str, str]]:
+    """Return the tables in which open transactions may have locks, so that their data cannot be replaced."""
+    locks: dict[tuple[str, str], frozenset[tuple[str, str]]] = {}
+    for step in steps:
+        sender = step.point.app, step.point.service
+        locks[sender] = frozenset() if step.is_effect else locks.get(sender, frozenset()) | step.footprint.writes
+    return set().union(*locks.values())
+
+
+def _with_old_tables(present: Snapshot, old: Snapshot, read: Call, tables: Collection[str]) -> Snapshot:
+    """Return the data for a read. Only ``tables`` are old, unless it is unknown what the read touches."""
 
     def is_read(store: str, name: str) -> bool:
         is_named = name.removesuffix(BASELINE).rpartition(".")[2].lower() in tables

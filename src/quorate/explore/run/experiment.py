@@ -95,11 +95,11 @@ class Experiment(NamedTuple):
     second_copies: tuple[str, ...] = ()
     """The apps whose second copies run during the pause."""
     contested: Footprint = Footprint()
-    """The footprint of the paused task. The race counts as tested only if the competitor conflicts with it."""
+    """The data at stake. A race counts as tested only if the competitor conflicts with it."""
     assumption: Assumption | None = None
     """The assumption that the experiment breaks, if a team may rely on it on purpose."""
-    related: Step | None = None
-    """A further step that the kind needs, such as the one that has taken a lease."""
+    related: tuple[Step, ...] = ()
+    """Further steps that the kind needs, such as those that have taken a lease."""
 
     @property
     def id(self) -> str:

@@ -25,15 +25,14 @@ class LateRecords:
         self.has_delivered = False
         self._traffic = traffic
         self._is_hidden: Callable[[_Partition], bool] = lambda _: True
-        self._is_delaying = False
         self._replacements: dict[tuple[_Partition, int], Record] = {}
 
     def delay(self, earlier: Record, later: Record, records: Sequence[Record]) -> bool:
-        """Deliver one of the run's records before an earlier one. Return False if another is already delayed."""
-        if self._is_delaying:
-            return False
-        self._is_delaying, partition = True, (earlier.topic, earlier.partition)
+        """Deliver one of the run's records before another. Return False if their partition has that order already."""
+        partition = earlier.topic, earlier.partition
         is_shared = partition == (later.topic, later.partition)
+        if is_shared and later.offset <= earlier.offset:
+            return False
         self._is_hidden = lambda other: other == partition and not is_shared
         if is_shared:
             rest = [

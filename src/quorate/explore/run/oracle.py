@@ -82,11 +82,11 @@ class Oracle:
         return not all(step.in_request for run in runs for step in run.workload.steps)
 
     def is_irregular(self, runner: Runner, experiment: Experiment) -> bool:
-        """Return whether the experiment targets a background read that some of the runner's fault-free runs lack."""
-        step = experiment.step
+        """Return whether some fault-free runs lack the targeted read of background work, or of a repeated action."""
+        step, (*earlier, task) = experiment.step, experiment.schedule
         runs = [recording.workload.steps for recording in self._recordings[runner, experiment.schedule]]
         is_always_sent = all(sum(other.point == step.point for other in steps) >= step.occurrence for steps in runs)
-        return not (step.is_effect or step.in_request or is_always_sent)
+        return not (step.is_effect or (step.in_request and task not in earlier) or is_always_sent)
 
     def cost(self, runner: Runner, experiment: Experiment) -> tuple[int, int]:
         """Estimate how much the runner must record before it can run the experiment.
@@ -141,9 +141,9 @@ class Oracle:
         if not runs or not self.case.profile.background_apps:
             return frozenset()
         traffic, run = runner.deployment.traffic, runs[0]
-        polled = {
-            name for app in self.case.profile.background_apps for poll in traffic.polls(app) for name in poll.names
-        }
+        polls = [poll for app in self.case.profile.background_apps for poll in traffic.polls(app)]
+        # A Kafka topic often has the name of a table, which is no queue for that reason.
+        polled = {name for poll in polls if not poll.traits.record_fetches for name in poll.names}
         polled |= {key.child for key in traffic.catalog.foreign_keys if key.parent in polled}
         entries = list(self.noise.apply([*self._seeds[runner], *run.observation.data, *data]))
         queues = {entry.resource for entry in entries if is_named(entry.resource, polled) and not entry.kind.is_message}

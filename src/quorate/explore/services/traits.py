@@ -2,14 +2,20 @@
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.explore.common import payloads
 from quorate.explore.common.footprints import EVERYTHING
 from quorate.explore.network.gateway import Gateway
 from quorate.explore.services.store import Store
 from quorate.faults.capture import Execution
+from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request, RequestOutcome
+
+_SMALLER_COLUMN: Final = re.compile(r"(\w+)(?: ?\+[^<>=,]*?)? ?<(?!>)|(?<![<-])>=? ?(?:\w+\.)?(\w+)")
+_UNREADABLE: Final = re.compile(r"[\x00-\x08\x0e-\x1f]|\\x[89a-f]")
+"""Matches the text of a binary format, such as Avro or Protocol Buffers."""
+_UNKNOWN_ID: Final = "<unreadable>"
 
 
 class Server(NamedTuple):
@@ -32,8 +38,9 @@ class SentRecord(NamedTuple):
 
     @classmethod
     def of(cls, topic: str, key: bytes | None, value: bytes | None) -> SentRecord:
-        texts = payloads.fields("", [part for part in (key, value) if part]).values()
-        return cls(topic, key, frozenset(re.findall(r"[^\W_]+(?:-[^\W_]+)*", " ".join(texts))))
+        text = " ".join(payloads.fields("", [part for part in (key, value) if part]).values())
+        unknown = [_UNKNOWN_ID] if key is None and _UNREADABLE.search(text) else []
+        return cls(topic, key, frozenset([*re.findall(r"[^\W_]+(?:-[^\W_]+)*", text), *unknown]))
 
 
 class ServiceTraits:
@@ -114,8 +121,14 @@ class ServiceTraits:
         """Learn from a request that has arrived at a proxy."""
 
     def may_take_key(self, request: Request) -> bool:
-        """Return whether a request may create a key only if nobody has it, as a lock does."""
-        return False
+        """Return whether a request may take a key or a row only if nobody has it, as a lock does.
+
+        In SQL, the sign is an update of a column that must be less than something, as the end of a lease is.
+        """
+        if not isinstance(request, SqlRequest):
+            return False
+        smaller = {before or after for before, after in _SMALLER_COLUMN.findall(request.statement.lower())}
+        return any(not smaller.isdisjoint(statement.assigned) for statement in request.statements)
 
     def messages(self, request: Request) -> tuple[SentRecord, ...]:
         """Return the records that a request sends."""
