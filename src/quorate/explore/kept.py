@@ -14,6 +14,7 @@ import tomli_w
 from quorate import formats
 from quorate.common import toml, user_files
 from quorate.errors import UsageError
+from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import Result
 from quorate.explore.plan.selection import Focus
 from quorate.explore.reports import earlier
@@ -48,11 +49,13 @@ def write(scenario: Path, number: int) -> Path:
         "version": 1,
         "scenario": f"../{scenario.name}",
         "title": finding.title,
+        "anomaly": finding.anomaly,
         "routes": list(finding.routes),
         "race": finding.is_race,
         "timer": finding.is_timer,
         **({"worker": finding.worker} if finding.worker else {}),
         "experiment": finding.id,
+        "own_data": list(finding.own_data),
         "other_anomalies": list(finding.other_anomalies),
         "other_data": list(finding.other_data),
     }
@@ -80,15 +83,17 @@ def read(path: Path) -> KeptFinding:
         sorted(table.texts("routes", [])),
         table.boolean("race", False),
         table.boolean("timer", False),
+        anomaly=table.text("anomaly") if table.has("anomaly") else "",
         worker=table.text("worker") if table.has("worker") else "",
         other_anomalies=table.texts("other_anomalies", []),
         other_data=table.texts("other_data", []),
+        own_data=table.texts("own_data", []),
     )
     scenario = Path(os.path.normpath(path.parent / table.text("scenario")))
     table.reject_unknown_keys()
     if not first.routes:
         raise UsageError(f"{path}: routes is empty, expected the routes or actions to search")
     is_pair = first.case_id.count("-") == 2
-    return KeptFinding(
-        scenario, Focus(frozenset(first.routes), first.is_race, first.is_timer, is_pair, first.worker), first
-    )
+    anomaly = Anomaly.__members__.get(first.anomaly.upper())
+    focus = Focus(frozenset(first.routes), first.is_race, first.is_timer, is_pair, first.worker, anomaly)
+    return KeptFinding(scenario, focus, first)

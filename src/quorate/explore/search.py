@@ -196,19 +196,19 @@ class Search:
         if not (replays and selection.is_narrow):
             survey.require_traffic(runners)
         if selection.focus:
-            self._narrow(scheduler, selection.focus)
+            self._narrow(scheduler, selection.focus, has_live_clocks=has_clocks and runners[0].can_pass_time)
         return cases
 
-    def _narrow(self, scheduler: Scheduler, focus: Focus) -> None:
-        """Drop the probes that a kept finding does not need. Raises QuorateError if its requests have not run."""
+    def _narrow(self, scheduler: Scheduler, focus: Focus, *, has_live_clocks: bool) -> None:
+        """Drop the probes that a kept finding does not need. Raises QuorateError if it cannot be tested."""
         working = {route_of(str(workload.schedule[-1])) for workload in scheduler.workloads if workload.footprint}
         if missing := sorted(focus.routes - working):
             raise QuorateError(
                 f"the test needs {' and '.join(missing)}, but the scenario sends no such request that succeeds and "
                 "uses the data. If a route or an action has a new name, change it in the test's file"
             )
-        if focus.is_race and not self._scenario.races:
-            raise QuorateError("the test needs races, but the scenario has races = false")
+        if lacking := focus.lacks(self._scenario, has_live_clocks=has_live_clocks):
+            raise QuorateError(f"the test needs {lacking}")
         for source in [source for source in scheduler.sources if source.is_probe and not focus.is_timer]:
             scheduler.sources.remove(source)
         self.result.limits.append(tr("All but the routes of the kept finding, and its kind of experiment."))
@@ -242,6 +242,8 @@ class Search:
             self.result.gaps += coverage.idle_workers(runner, apps, surveyed.profile, scheduler.workloads)
             if focus and focus.is_timer and not any(workload.is_timer for workload in scheduler.workloads):
                 self.result.gaps.append(tr("The timer of the kept finding, because it has started no work."))
+        if not selection.is_narrow:
+            self.result.gaps += coverage.unused_senders(self._scenario, scheduler.workloads)
         coverage.describe(self.result, runner, surveyed.profile, scheduler.workloads, surveyed.apps, scheduler.oracles)
 
     def _time_after(self, share: float) -> float:

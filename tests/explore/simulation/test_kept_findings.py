@@ -1,5 +1,6 @@
 """The test of a kept finding searches only that finding's routes, and never passes without having done so."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,9 @@ from tests.explore.support.simulation import Code, Program, Simulation
 
 from quorate.errors import QuorateError
 from quorate.explore import kept
+from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import Result
+from quorate.explore.plan.selection import Focus
 from quorate.explore.reports import earlier
 from quorate.explore.requests import archive
 
@@ -62,7 +65,38 @@ def test_a_bug_that_was_reported_separately_does_not_fail_the_test(tmp_path: Pat
         return Simulation({"web": Program({"like": like})}, "later = false")
 
     test = keep(tmp_path, counter(is_fixed=False).search(tmp_path), "lost_update")
-    assert not test.is_fixed_in(counter(is_fixed=False).search(tmp_path, focus=test.focus))
+    unfixed = counter(is_fixed=False).search(tmp_path, focus=test.focus)
+    assert not test.is_fixed_in(unfixed)
+    for finding in unfixed.findings:  # Half a fix can give the kept bug the anomaly of another one.
+        cause = finding.outcome.cause._replace(anomaly=Anomaly.RACE)
+        finding.outcome, *finding.others = [replace(outcome, cause=cause) for outcome in finding.outcomes]
+    assert not test._replace(first=test.first._replace(other_anomalies=["race"])).is_fixed_in(unfixed)
     fixed = counter(is_fixed=True).search(tmp_path, focus=test.focus)
     assert fixed.findings
     assert test.is_fixed_in(fixed)
+
+
+def test_another_order_is_tested_without_races(tmp_path: Path) -> None:
+    async def cancel(process: Process) -> None:
+        await process.set(job="cancelled")
+
+    web = {"web": Program({"order": programs.enqueue, "cancel": cancel})}
+    simulation = Simulation(web, "races = false\nunordered = true")
+    test = keep(tmp_path, simulation.search(tmp_path), "reordered_requests")
+    assert not test.is_fixed_in(simulation.search(tmp_path, focus=test.focus))
+    with pytest.raises(QuorateError, match="does not list them in unordered"):
+        Simulation(web, "races = false").search(tmp_path, focus=test.focus)
+
+
+@pytest.mark.parametrize(
+    ("anomaly", "keys", "need"),
+    [
+        (Anomaly.EXPIRED_LEASE, "later = false", "clocks"),
+        (Anomaly.EXPIRED_LEASE, "races = false", "races"),
+        (Anomaly.REPLICA_LAG, "", "a replica"),
+    ],
+)
+def test_a_test_fails_if_its_experiment_is_turned_off(tmp_path: Path, anomaly: Anomaly, keys: str, need: str) -> None:
+    focus = Focus(frozenset({"like"}), is_race=False, is_timer=False, is_pair=False, worker="", anomaly=anomaly)
+    with pytest.raises(QuorateError, match=f"the test needs {need}"):
+        Simulation({"web": Program({"like": programs.increment})}, keys).search(tmp_path, focus=focus)

@@ -10,10 +10,19 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate.explore.application.workload import Later
+from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import route_of
 from quorate.explore.run.experiment import Experiment
+from quorate.explore.scenario import Scenario
 
 _DIGITS: Final = 4
+_IN_SEQUENCE: Final = (
+    Anomaly.REORDERED_RECORDS,
+    Anomaly.REORDERED_REQUESTS,
+    Anomaly.REPLICA_LAG,
+    Anomaly.LOST_REDIS_WRITE,
+)
+"""The anomalies that are found without races, although they may take two actions."""
 
 
 def case_id(names: Sequence[str]) -> str:
@@ -35,6 +44,22 @@ class Focus(NamedTuple):
     """Whether the finding needed two recorded requests that work on the same data."""
     worker: str
     """The app whose background work got the fault, if any."""
+    anomaly: Anomaly | None = None
+
+    def lacks(self, scenario: Scenario, *, has_live_clocks: bool) -> str:
+        """Return what the finding's experiment needs and this search does not have, or an empty string."""
+        is_lease = self.anomaly is Anomaly.EXPIRED_LEASE
+        if (is_lease or (self.is_race and self.anomaly not in _IN_SEQUENCE)) and not scenario.races:
+            return "races, but the scenario has races = false"
+        if is_lease and not has_live_clocks:
+            return (
+                "clocks that move without a restart. Install a C compiler, and omit --real-restarts and later = false"
+            )
+        if self.anomaly is Anomaly.REPLICA_LAG and not scenario.replicas:
+            return "a replica, but the scenario has no replicas"
+        if self.anomaly is Anomaly.REORDERED_REQUESTS and not all(map(scenario.sender_of, self.routes)):
+            return "another order of its requests, but the scenario does not list them in unordered"
+        return ""
 
     def has(self, experiment: Experiment) -> bool:
         kind = experiment.has_race, isinstance(experiment.schedule[-1], Later)

@@ -3,6 +3,7 @@
 import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from quorate.explore.application.executables import FIXED_CLOCK
 from quorate.explore.application.workload import OCCURRENCES, AppTraits, Workload
@@ -13,7 +14,7 @@ from quorate.explore.judge.noise import is_named
 from quorate.explore.run.case import Profile
 from quorate.explore.run.oracle import Oracle
 from quorate.explore.run.runner import Runner
-from quorate.explore.scenario import App
+from quorate.explore.scenario import App, Scenario
 from quorate.explore.services import SERVICES
 from quorate.runtime.process.faketime import MISSING
 
@@ -80,6 +81,17 @@ def idle_workers(runner: Runner, apps: Iterable[App], profile: Profile, workload
         yield f"{gap} " + tr("If it only repairs or watches the data, set accept = {lines}.", lines=json.dumps([line]))
 
 
+def unused_senders(scenario: Scenario, workloads: Sequence[Workload]) -> Iterator[str]:
+    """Yield a gap for each item of ``unordered`` that names no request with a write."""
+    routes = {route_of(str(workload.schedule[-1])) for workload in workloads if workload.effects}
+    for pattern in scenario.unordered:
+        if not any(map(replace(scenario, unordered=[pattern]).sender_of, routes)):
+            yield tr(
+                "Another order of {pattern}, because no such request has written anything. Correct it in unordered.",
+                pattern=pattern,
+            )
+
+
 def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
     """Yield a description of each thing that the scenario asks for but the search could not test."""
     timers = [workload for workload in workloads if workload.is_timer]
@@ -141,6 +153,11 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
     tested = {step.point for workload in workloads for step in (*workload.steps, *workload.heartbeats)}
     for point in sorted({str(point) for point in runner.deployment.traffic.heartbeats - tested}):
         yield tr("A failure of the heartbeat at {point}.", point=point)
+    if sum(app.is_web_app for app in scenario.apps) > 1 and any(step.point.service == "http" for step in steps):
+        yield tr("A late call whose caller waits for more than {seconds:g} s.", seconds=waits.SLOW_TIMER)
+    used = {step.replica for step in steps} | {replica for app in apps.values() for replica, _ in app.replica_polls}
+    for replica in sorted(set(scenario.replicas) - used):
+        yield tr("A lag of {replica}, because the requests that were searched have not read there.", replica=replica)
     if not scenario.races:
         yield tr("Races, because the scenario has races = false.")
 

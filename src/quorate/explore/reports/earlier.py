@@ -37,6 +37,8 @@ class EarlierFinding(NamedTuple):
     other_anomalies: Sequence[str] = ()
     other_data: Sequence[str] = ()
     """The anomalies and the damaged resources that only the search's other findings had in the same routes."""
+    own_data: Sequence[str] = ()
+    """The resources that only this finding has damaged there."""
 
     @classmethod
     def of(cls, finding: Finding, settings: str = "", findings: Sequence[Finding] = ()) -> EarlierFinding:
@@ -56,12 +58,14 @@ class EarlierFinding(NamedTuple):
             outcome.app if is_in_background else "",
             sorted(set(map(_anomaly_of, beside)) - set(map(_anomaly_of, own))),
             sorted(_damaged(beside) - _damaged(own)),
+            sorted(_damaged(own) - _damaged(other for other in beside if other not in own)),
         )
 
     def is_other_bug(self, outcome: ExperimentOutcome) -> bool:
         """Return whether a wrong outcome is like one that the search reported separately from this finding."""
         has_other_data = bool(outcome.damaged) and outcome.damaged <= set(self.other_data)
-        return has_other_data or _anomaly_of(outcome) in self.other_anomalies
+        is_like_other = has_other_data or _anomaly_of(outcome) in self.other_anomalies
+        return is_like_other and outcome.damaged.isdisjoint(self.own_data)
 
     @property
     def case_id(self) -> str:
