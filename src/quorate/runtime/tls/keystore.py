@@ -7,6 +7,7 @@ Sources: sun.security.provider.JavaKeyStore and KeyProtector (the JKS format), a
 and PemReader.
 """
 
+import errno
 import hmac
 import re
 import ssl
@@ -77,7 +78,9 @@ def _load_key(context: ssl.SSLContext, pem: bytes, password: str, path: str) -> 
         with syscalls.memory_file(pem) as chain, syscalls.memory_file(pem) as key:
             context.load_cert_chain(chain, key, lambda: password)
     except OSError as error:
-        if isinstance(error, ssl.SSLError) and not error.reason and b"ENCRYPTED" in pem:
+        # If the file is a pipe, OpenSSL may fail to rewind it for another attempt, and that error hides the first.
+        has_no_reason = not error.reason if isinstance(error, ssl.SSLError) else error.errno == errno.ESPIPE
+        if has_no_reason and b"ENCRYPTED" in pem:
             raise UsageError(f"{path}: the password of the key is missing or wrong") from None
         raise load_error(error, path) from None
     except ValueError:
