@@ -19,7 +19,7 @@ from tests.support.processes import QUICK_JAVA, wait_until
 from tests.support.registry_nodes import PROMPT_EVICTION, RegistryNodes
 
 WORKER = Path(__file__).with_name("python_client.py")
-PROGRAM = Path(__file__).parent / "eurekajava" / "Discovery.java"
+PROGRAM = Path(__file__).parent / "discovery" / "Discovery.java"
 
 
 @pytest.fixture(scope="module")

@@ -17,7 +17,8 @@ hooks, modules = [*sys.meta_path, *sys.path_hooks], set(sys.modules)
 import quorate.optimistic, quorate.outbox, quorate.transactions, quorate.transactions.sync
 import quorate.clients.kv.sync, quorate.clients.registry.sync, quorate.clients.zookeeper.aio
 assert hooks == [*sys.meta_path, *sys.path_hooks]
-print(*{name.partition(".")[0] for name in sys.modules.keys() - modules} - sys.stdlib_module_names)
+loaded = {name.partition(".")[0] for name in sys.modules.keys() - modules}
+print(*loaded - sys.stdlib_module_names - {"_missing_stdlib_info"})  # Python leaves this module out of its list.
 """
 
 

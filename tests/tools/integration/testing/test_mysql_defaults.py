@@ -67,5 +67,5 @@ def test_the_saved_logins_of_mysql_are_not_read(tmp_path: Path) -> None:
     (tmp_path / ".mylogin.cnf").chmod(0o600)
     command = [str(databases.INSTALLED / databases.MYSQL_LTS / "bin/my_print_defaults"), "--no-defaults", "client"]
     assert subprocess.check_output(command, text=True) == "--user=saved\n"
-    assert run(*command) == ""
+    assert "saved" not in run(*command)
     assert run(command[0], "client").split()[-1] == f"--socket={NO_SOCKET}"

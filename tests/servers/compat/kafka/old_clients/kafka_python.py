@@ -5,6 +5,10 @@ from collections.abc import Iterable
 from contextlib import closing
 from typing import Any
 
+import six.moves  # type: ignore[import-untyped]
+
+sys.modules["kafka.vendor.six.moves"] = six.moves  # Python no longer imports this from the client's own copy of six.
+
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition, __version__
 from kafka.admin import ConfigResource, NewPartitions, NewTopic
 
