@@ -21,6 +21,7 @@ _IN_SEQUENCE: Final = (
     Anomaly.REORDERED_REQUESTS,
     Anomaly.REPLICA_LAG,
     Anomaly.LOST_REDIS_WRITE,
+    Anomaly.OLD_MASTER,
 )
 """The anomalies that are found without races, although they may take two actions."""
 
