@@ -8,7 +8,7 @@ import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.ResponseStatus;
 import org.springframework.web.bind.annotation.RestControllerAdvice;
 
-/** Without this handler, a request whose connection to MySQL closes during a write gets an empty status 200. */
+/** Spring Boot 3 needs this handler, or a request whose connection to MySQL closes gets an empty status 200. */
 @RestControllerAdvice
 @ConditionalOnProperty(name = "FIXED", havingValue = "1")
 class IgnoredError {

@@ -48,7 +48,7 @@ class LostLock {
         return "sold";
     }
 
-    /** Without this handler, a request whose connection to the database closes gets an empty status 200. */
+    /** Spring Boot 3 needs this handler, or a request whose database connection closes gets an empty status 200. */
     @ExceptionHandler(DataAccessException.class)
     @ResponseStatus(HttpStatus.INTERNAL_SERVER_ERROR)
     String databaseError() {
