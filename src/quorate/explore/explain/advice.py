@@ -56,7 +56,8 @@ _ATOMIC: Final = {
 _GUARD_CACHE: Final = {
     Framework.CACHEOPS: "With django-cacheops, you can pass keep_fresh=True to @cached_as instead.",
     Framework.SPRING: "In Spring, make the @Cacheable and @CacheEvict methods @Transactional, and put the cache inside "
-    "the transaction with @EnableTransactionManagement(order = Ordered.LOWEST_PRECEDENCE - 1).",
+    "the transaction with @EnableTransactionManagement(order = Ordered.LOWEST_PRECEDENCE - 1). In Spring Boot 4, also "
+    "give the cache a RedisCacheWriter with immediateWrites().",
 }
 _TASKS: Final = {
     Framework.DJANGO: "For a task of Celery or Django, call quorate.outbox.delay(connection, task, …) "

@@ -3,9 +3,13 @@ package recipes;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
+import org.springframework.boot.cache.autoconfigure.RedisCacheManagerBuilderCustomizer;
 import org.springframework.cache.annotation.EnableCaching;
+import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.core.Ordered;
+import org.springframework.data.redis.cache.RedisCacheWriter;
+import org.springframework.data.redis.connection.RedisConnectionFactory;
 import org.springframework.http.HttpStatus;
 import org.springframework.scheduling.annotation.EnableScheduling;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
@@ -20,6 +24,12 @@ public class Recipes {
 
     public static void main(String[] arguments) {
         SpringApplication.run(Recipes.class, arguments);
+    }
+
+    /** By default, the cache's writes go on in the background, and may reach Redis after the transaction has ended. */
+    @Bean
+    RedisCacheManagerBuilderCustomizer immediateWrites(RedisConnectionFactory redis) {
+        return cache -> cache.cacheWriter(RedisCacheWriter.create(redis, writer -> writer.immediateWrites()));
     }
 
     /** Only schedulers.toml turns the schedules on, because background work makes the search slower. */
