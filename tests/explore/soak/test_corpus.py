@@ -49,8 +49,9 @@ def test_the_findings_are_those_of_the_table(tmp_path: Path, group: str, name: s
         explore(scenario, 0, f"--keep={number}")
     doubts = []
     if name == "spring_shop/explore":
-        # The order of the experiments decides how often one of its bugs is reported again, with other damage.
-        findings = sorted(set(findings) & set(EXPECTED_FINDINGS[group][name]))
+        # The order of the experiments decides whether two of its bugs are reported again, with other damage.
+        repeated = {"partial_write, rank 4, OrderService.java:50", "write_skew, rank 1, OrderService.java:67"}
+        findings = sorted(set(findings) - repeated)
         # Its twin still has Spring's empty response after a failed write.
         assert [row.partition(",")[0] for row in findings_of(scenario, "--jobs=1", FIXED="1")] == ["empty_success"]
     else:
