@@ -177,10 +177,21 @@ def test_request_that_waits_too_long_for_a_thread_gets_503(bank: Bank, coordinat
     bank.check(moved=7)
 
 
-@pytest.mark.parametrize("during", ["function", "commit"])
-def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, during: str) -> None:
+@pytest.mark.parametrize("during", ["function", "abandoned function", "commit"])
+def test_cancelled_request_is_atomic(
+    bank: Bank, coordinator: Coordinator, during: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A request is cancelled while its thread works. The coordinator's connections are in autocommit mode."""
     app, entered, cancelled, ended = FastAPI(), threading.Event(), threading.Event(), threading.Event()
+
+    is_abandoned = during == "abandoned function"
+
+    async def abandoning(*call: Any, **arguments: Any) -> Any:
+        """Let the thread outlive its request, as anyio did before 4.17."""
+        return await asyncio.to_thread(*call, **arguments)
+
+    if is_abandoned:
+        monkeypatch.setattr("fastapi.routing.run_in_threadpool", abandoning)
 
     def pause(*_: object) -> None:
         entered.set()
@@ -212,7 +223,7 @@ def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, durin
             request = asyncio.create_task(client.post("/"))
             assert await asyncio.to_thread(entered.wait, TRANSACTION_TIMEOUT)
             request.cancel()
-            await asyncio.wait([request], timeout=0.05)
+            await asyncio.wait([request], timeout=None if is_abandoned else 0.05)
             cancelled.set()
             await asyncio.wait([request])
             assert request.cancelled()
@@ -223,7 +234,7 @@ def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, durin
     # A server releases the locks of a closed connection a little later.
     bank.pg_run("select * from accounts for update")
     bank.my_run("select * from accounts for update")
-    assert ended_first == [True]  # anyio waits for the function's thread, and Quorate for that of the commit.
+    assert ended_first == [not is_abandoned]
     bank.check(moved=7 if during == "commit" else 0)
 
 

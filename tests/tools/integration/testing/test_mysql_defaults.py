@@ -67,5 +67,6 @@ def test_the_saved_logins_of_mysql_are_not_read(tmp_path: Path) -> None:
     (tmp_path / ".mylogin.cnf").chmod(0o600)
     command = [str(databases.INSTALLED / databases.MYSQL_LTS / "bin/my_print_defaults"), "--no-defaults", "client"]
     assert subprocess.check_output(command, text=True) == "--user=saved\n"
-    assert "saved" not in run(*command)
+    (only_line,) = run(*command).splitlines()
+    assert only_line.startswith("quorate: warning: the application sent no request to mysql")
     assert run(command[0], "client").split()[-1] == f"--socket={NO_SOCKET}"
