@@ -28,6 +28,7 @@ RUN /opt/tools/bin/pip --python /opt/quorate install --only-binary :all: -r requ
     || echo "google-re2 has no wheel for this base image, so servers refuse regular expressions"
 COPY pyproject.toml setup.py README.md LICENSE ./
 COPY scripts/compile.py scripts/
+COPY docs/fix/recipes.md docs/fix/
 COPY src src
 ARG BUILD=full
 RUN QUORATE_BUILD=$BUILD /opt/tools/bin/pip wheel --no-deps --no-build-isolation --wheel-dir dist . \

@@ -1,10 +1,11 @@
-"""Lists the extras, and adds compiled code to the package. All other build settings are in pyproject.toml.
+"""Lists the extras, describes the package, and adds compiled code to it. All other settings are in pyproject.toml.
 
 QUORATE_BUILD selects the build: default (also if it is unset), full or interpreted. See
 docs/install.md#builds.
 """
 
 import os
+import re
 import runpy
 import shutil
 import subprocess
@@ -46,7 +47,16 @@ class Package(Distribution):
         return COMPILES
 
 
+def description() -> str:
+    """Return the README without its images, comments and links, whose targets exist only in the repository."""
+    text = (Path(__file__).parent / "README.md").read_text(encoding="utf-8")
+    text = re.sub(r"(?m)^!?\[[^]]+\]\([^)]+\)\n\n|<!--.*?-->", "", text)
+    return re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", text)
+
+
 setup(
+    long_description=description(),
+    long_description_content_type="text/markdown",
     extras_require={name: extras.requirements(*groups) for name, groups in extras.EXTRAS.items()},
     # An isolated build installs these first.
     setup_requires=TOOLS if COMPILES else [],

@@ -1,5 +1,5 @@
-# Builds a wheel with the full build for each platform, and a plain wheel for all others. For a tag, it attaches them to
-# a draft release.
+# Builds a wheel with the full build for each platform, and a plain wheel and an sdist for all others. For a tag, it
+# attaches them to a draft release.
 name: Release
 
 on:
@@ -19,7 +19,9 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version
-      - run: QUORATE_BUILD=interpreted make wheel
+      # The wheel is built from the sdist, so the next step tests both.
+      - run: QUORATE_BUILD=interpreted pipx run --python python build==1.6.1
+      - run: make .venv/runtime.stamp
       - name: Use every service of the wheel
         run: |
           .venv/bin/pip install --force-reinstall --no-deps dist/*.whl
@@ -28,7 +30,7 @@ jobs:
       - uses: actions/upload-artifact@v5
         with:
           name: wheel-plain
-          path: dist/*.whl
+          path: dist/*
           if-no-files-found: error
 
   # pyproject.toml has the settings of cibuildwheel.
@@ -64,6 +66,6 @@ jobs:
           pattern: wheel-*
           merge-multiple: true
           path: dist
-      - run: gh release create "$GITHUB_REF_NAME" dist/*.whl --draft --verify-tag --repo "$GITHUB_REPOSITORY"
+      - run: gh release create "$GITHUB_REF_NAME" dist/* --draft --verify-tag --repo "$GITHUB_REPOSITORY"
         env:
           GH_TOKEN: ${{ github.token }}

@@ -13,6 +13,7 @@ from tests.support import snippets
 from tests.support.processes import ROOT
 
 from quorate.explore.explain.advice import ADVICE
+from quorate.explore.reports import recipes
 
 RECIPES = ROOT / "examples/recipes"
 PAGE = snippets.DOCS / "fix/recipes.md"
@@ -96,8 +97,7 @@ def test_each_program_has_its_findings_and_a_page() -> None:
 
 
 def test_each_advice_links_to_a_recipe_that_exists() -> None:
-    headings = re.findall(r"^## (.*)", PAGE.read_text(), re.MULTILINE)
-    anchors = {"", *(re.sub(r"\W+", "-", heading.lower()) for heading in headings)}
+    anchors = {"", *recipes.sections()}
     assert {recipe for advice in ADVICE.values() for recipe in (advice.recipe, advice.request_recipe)} <= anchors
 
 

@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import tomllib
 from contextvars import Context
 from dataclasses import replace
@@ -15,12 +16,12 @@ from quorate.explore.application.events import Event, Operation, Role
 from quorate.explore.application.workload import Point
 from quorate.explore.common.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.common.language import LANGUAGE
-from quorate.explore.explain.advice import fix_for
+from quorate.explore.explain.advice import fix_for, recipe_for
 from quorate.explore.explain.causes import Anomaly, Assumption, Cause
 from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result, Severity, Verdict
 from quorate.explore.explain.known_findings import Known, lines_of
 from quorate.explore.judge.tolerances import Excuse, Tolerance
-from quorate.explore.reports import html, json_report, junit, sarif, text
+from quorate.explore.reports import html, json_report, junit, recipes, sarif, text
 from quorate.explore.reports.diagram import diagram_of
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.stacks.frames import CallSite, Frame, Framework
@@ -125,10 +126,30 @@ def test_a_line_in_a_package_is_marked_and_is_no_location(frame: Frame) -> None:
     assert result.findings[0].outcome.faulty_frames == []
 
 
-@pytest.mark.parametrize(("label", "recipe"), [("A", "#an-idempotency-key"), ("", "#a-record-processed-twice")])
+@pytest.mark.parametrize(("label", "recipe"), [("A", "an-idempotency-key"), ("", "a-record-processed-twice")])
 def test_a_repeated_request_gets_the_recipe_for_idempotency_keys(label: str, recipe: str) -> None:
     cause = CAUSE._replace(anomaly=Anomaly.DUPLICATE_WRITE)
-    assert fix_for(replace(wrong(STALE), cause=cause, events=[replace(COMMIT, request=label)])).endswith(recipe)
+    assert recipe_for(replace(wrong(STALE), cause=cause, events=[replace(COMMIT, request=label)])) == recipe
+
+
+def test_each_report_leads_to_the_recipe_without_the_manual() -> None:
+    result = Result("shop", findings=[Finding(1, wrong(STALE))])
+    assert "  Recipe    quorate explore --recipe a-lost-update\n" in text.finding(result.findings[0])
+    assert "quorate explore --recipe a-lost-update" in sarif.render(result)
+    assert json.loads(json_report.render(result))["findings"][0]["recipe"] == "a-lost-update"
+    page = html.render([result])
+    assert "<code>findLockedById</code>" in page
+    assert "post.likes++;</pre>" in page
+    assert "examples/recipes/sql_stale_row_saved.py" in page
+
+
+@pytest.mark.parametrize("name", recipes.sections())
+def test_a_recipe_has_no_markup_and_refers_to_what_exists(name: str) -> None:
+    *body, references = recipes.paragraphs(name)
+    assert [text for text, is_code in body if not is_code and re.search(r"\]\(|```|\*\*|\| ---", text)] == []
+    commands = set(map(recipes.command, recipes.sections()))
+    for line in references.text.splitlines():
+        assert line in commands or (ROOT / line.partition("#")[0]).exists()
 
 
 def test_the_steps_without_a_part_in_the_bug_are_folded() -> None:

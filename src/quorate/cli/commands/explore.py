@@ -33,7 +33,7 @@ from quorate.explore.explain import known_findings
 from quorate.explore.explain.findings import Result, Verdict
 from quorate.explore.init import downloads
 from quorate.explore.plan.selection import Selection
-from quorate.explore.reports import earlier, html, json_report, junit, sarif
+from quorate.explore.reports import earlier, html, json_report, junit, recipes, sarif
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.requests import archive
@@ -79,6 +79,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--rebuild-schema", action="store_true", help="run schema again, even if an earlier search has kept its result")
     add("--host-network", action="store_true", help="run without isolation, so that your own servers can be reached")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
+    add("--recipe", metavar="NAME", help="print the recipe that a finding names, with code in Python and for Spring")
     add("--keep", metavar="N", type=int, help="save finding N of the latest search as a regression test")
     add("--test", metavar="FILE", help="run a test that --keep has saved, which fails while its bug exists")
     add("--shard", metavar="N/COUNT", default="1/1", help="run one share of the search, such as 2/8")
@@ -112,6 +113,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Return the exit status, once all processes have ended. Raises UsageError."""
     _require_compatible_options(arguments)
+    if arguments.recipe is not None:
+        sys.stdout.write(recipes.render(arguments.recipe) + "\n")
+        return 0
     if arguments.keep is not None:
         saved = kept.write(Path(arguments.scenario), arguments.keep)
         report(
@@ -158,6 +162,7 @@ def _require_compatible_options(arguments: argparse.Namespace) -> None:
     if arguments.test and arguments.scenario != _SCENARIO:
         raise UsageError("--test takes no scenario, because the test's file names it")
     modes = {
+        "--recipe": arguments.recipe is not None,
         "--keep": arguments.keep is not None,
         "--test": arguments.test,
         "--init": arguments.init,
@@ -167,7 +172,7 @@ def _require_compatible_options(arguments: argparse.Namespace) -> None:
         "--allow-partial": arguments.allow_partial,
     }
     given = [name for name, value in modes.items() if value]
-    if len(given) > 1 and given[0] in ("--keep", "--test"):
+    if len(given) > 1 and given[0] in ("--recipe", "--keep", "--test"):
         raise UsageError(f"{given[0]} cannot be combined with {given[1]}")
 
 

@@ -288,10 +288,13 @@ def fix_for(outcome: ExperimentOutcome) -> str:
     is_about_sql = any(event.receiver in SQL_SERVICES for event in marked)
     idioms = [tr(idiom) for framework, idiom in advice.idioms.items() if framework in used and is_about_sql]
     sentences = [tr(advice.general), *idioms[:1]]
-    is_in_request = any(event.request for event in marked)
-    recipe = advice.request_recipe if is_in_request and advice.request_recipe else advice.recipe
     if advice.lesson:
         sentences.append(tr("The lesson `quorate demo {name}` shows the mechanism.", name=advice.lesson))
-    if recipe:
-        sentences.append(tr("See Quorate's {page}", page=f"docs/fix/recipes.md#{recipe}"))
     return " ".join(sentences)
+
+
+def recipe_for(outcome: ExperimentOutcome) -> str:
+    """Return the name of the recipe for a wrong outcome, or an empty string."""
+    advice = ADVICE[outcome.cause.anomaly]
+    is_in_request = any(event.role and event.request for event in outcome.events)
+    return advice.request_recipe if is_in_request and advice.request_recipe else advice.recipe

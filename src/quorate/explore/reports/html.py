@@ -7,9 +7,9 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from quorate.console import assets
 from quorate.explore.common.language import LANGUAGE, tr
-from quorate.explore.explain.advice import assumption_of, fix_for
+from quorate.explore.explain.advice import assumption_of, fix_for, recipe_for
 from quorate.explore.explain.findings import Result
-from quorate.explore.reports import text
+from quorate.explore.reports import recipes, text
 from quorate.explore.reports.diagram import diagram_of
 
 
@@ -27,6 +27,8 @@ def render(results: Sequence[Result]) -> str:
         text=text,
         assumption_of=assumption_of,
         fix_for=fix_for,
+        recipe_for=recipe_for,
+        recipes=recipes,
         diagram_of=diagram_of,
         counted=Counter,
         assets=assets,

@@ -6,7 +6,7 @@ from typing import Final
 from quorate.explore.application.events import Event
 from quorate.explore.common.data import Change, ChangeKind
 from quorate.explore.common.language import tr
-from quorate.explore.explain.advice import assumption_of, fix_for
+from quorate.explore.explain.advice import assumption_of, fix_for, recipe_for
 from quorate.explore.explain.findings import Doubt, ExperimentOutcome, Finding, Result, Verdict
 from quorate.explore.reports import text
 from quorate.explore.stacks.frames import Frame
@@ -48,6 +48,7 @@ def _finding(finding: Finding) -> dict[str, object]:
         "package_location": _frame(installed) if installed else None,
         "title": text.title(finding),
         "fix": fix_for(outcome),
+        "recipe": recipe_for(outcome),
         "recovery": outcome.recovery,
         "accept": text.accept_lines(finding),
         "replacements": text.replacements(finding),

@@ -8,10 +8,10 @@ from urllib.parse import quote
 from quorate import __version__
 from quorate.explore.application.sqlite_files import project_root
 from quorate.explore.common.language import tr
-from quorate.explore.explain.advice import ADVICE, assumption_of, fix_for
+from quorate.explore.explain.advice import ADVICE, assumption_of, fix_for, recipe_for
 from quorate.explore.explain.findings import Doubt, Finding, Result, Severity
 from quorate.explore.judge.tolerances import Tolerance
-from quorate.explore.reports import text
+from quorate.explore.reports import recipes, text
 
 _SCHEMA: Final = "https://json.schemastore.org/sarif-2.1.0.json"
 
@@ -54,10 +54,11 @@ def _result(found: Finding, scenario_path: str) -> dict[str, object]:
     data = text.difference_lines(outcome.difference) if outcome.difference else [outcome.failure]
     steps = [f"{mark.number}. {mark.sentence} {mark.statement}" for mark in marks]
     assumed = [f"{tr('Assumes')}: {assumption_of(outcome)}"] if outcome.assumption else []
+    advice = [fix_for(outcome), recipes.command(recipe_for(outcome)), outcome.replay]
     return {
         "ruleId": outcome.cause.anomaly.name.lower(),
         "level": "error" if outcome.severity is Severity.DATA_LOSS else "warning",
-        "message": _message("\n".join([text.title(found), *assumed, *data, *steps, fix_for(outcome), outcome.replay])),
+        "message": _message("\n".join([text.title(found), *assumed, *data, *steps, *filter(None, advice)])),
         "locations": [_location(blamed.path, blamed.line) if blamed else _location(scenario_path, 1)],
         "relatedLocations": [
             {"id": mark.number, "message": _message(mark.sentence), **_location(frame.path, frame.line)}

@@ -12,10 +12,11 @@ from quorate.common.text_table import display_width, pad, printable
 from quorate.explore.application.events import Event
 from quorate.explore.common.data import Change, Difference, EntryKind
 from quorate.explore.common.language import tr
-from quorate.explore.explain.advice import assumption_of, fix_for
+from quorate.explore.explain.advice import assumption_of, fix_for, recipe_for
 from quorate.explore.explain.findings import Doubt, ExperimentOutcome, Finding, Result, Severity, Verdict, route_of
 from quorate.explore.explain.known_findings import accept_line, doubt_lines
 from quorate.explore.judge.tolerances import Excuse
+from quorate.explore.reports import recipes
 from quorate.explore.reports.layout import wrapped
 from quorate.explore.reports.values import VALUE_LENGTH, job_name, shortened
 from quorate.explore.secrets import MASK
@@ -67,6 +68,7 @@ def finding(found: Finding, *, is_short: bool = False) -> str:
         tr("Cause"): "\n".join(line for mark in marks(outcome) for line in _mark_lines(mark, is_short=is_short)),
         tr("Recovery"): "" if is_short else _wrapped(outcome.recovery),
         tr("Fix"): "" if is_short else _wrapped(fix_for(outcome)),
+        tr("Recipe"): "" if is_short else recipes.command(recipe_for(outcome)),
         tr("Replay"): outcome.replay,
         tr("Harmless?"): "\n".join(acceptance(found)[: 1 if is_short else None]),
         tr("Outdated"): "\n".join(replacement_lines(found)),

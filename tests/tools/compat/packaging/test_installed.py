@@ -145,6 +145,16 @@ def test_the_wheel_has_every_file_of_the_package(installed: Installation) -> Non
     assert files(package) == files(installed.home / "clone/src/quorate")
 
 
+def test_the_description_has_no_links_into_the_repository(installed: Installation) -> None:
+    (metadata,) = installed.home.glob("venv/lib/python*/site-packages/quorate_server-*/METADATA")
+    assert "Quorate shows how distributed systems stay consistent" in metadata.read_text()
+    assert "](" not in metadata.read_text()
+
+
+def test_a_recipe_is_readable_without_the_manual(installed: Installation) -> None:
+    assert "post.likes++;" in installed.run("quorate", "explore", "--recipe", "a-lost-update")
+
+
 HANDSHAKE = """
 import contextlib, ssl
 from quorate.runtime.tls.context import accepting, client_context
