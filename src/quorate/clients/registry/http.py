@@ -152,7 +152,8 @@ class Transport:
         deadline = loop.time() + seconds
         failed = 0
         while True:
-            address = self.addresses[self._current % len(self.addresses)]
+            position = self._current
+            address = self.addresses[position % len(self.addresses)]
             left = deadline - loop.time()
             # Limit the time of one attempt, so that another member can be tried if this one hangs.
             share = seconds if wait else left if len(self.addresses) == 1 else left / 2
@@ -171,7 +172,8 @@ class Transport:
                 reason = "no response within the timeout"
             except (OSError, RemoteProtocolError) as error:
                 reason = _reason(error)
-            self._current += 1
+            # Concurrent requests that fail at one member must advance only once, or they could arrive there again.
+            self._current = max(self._current, position + 1)
             failed += 1
             shown = f"{address[0]}:{address[1]}: {reason}"
             log.info("%s %s: %s", method, path, shown)
