@@ -4,8 +4,8 @@ import argparse
 import os
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
@@ -171,8 +171,9 @@ def _password(arguments: argparse.Namespace) -> str | None:
     return os.environ[_PASSWORD]
 
 
-def kafka_client(arguments: argparse.Namespace) -> KafkaClient:
-    """Return a client. Options override ``--command-config``, which overrides the running cluster's credentials."""
+@asynccontextmanager
+async def kafka_client(arguments: argparse.Namespace) -> AsyncGenerator[KafkaClient]:
+    """Yield a client. Options override ``--command-config``, which overrides the running cluster's credentials."""
     from quorate.cluster.inspection.kafka import ClientProperties, KafkaClient, Login, read_client_properties
 
     file = read_client_properties(arguments.command_config) if arguments.command_config else ClientProperties()
@@ -188,7 +189,12 @@ def kafka_client(arguments: argparse.Namespace) -> KafkaClient:
     elif login is None and "user" in found:
         login = Login(found["mechanism"], found["user"], found["password"])
     context = _tls(arguments, found) if file.tls is None or arguments.cacert or arguments.cert else file.tls
-    return KafkaClient(target.address, tls=context, login=login, timeout=timeout(arguments))
+    async with KafkaClient(target.address, tls=context, login=login, timeout=timeout(arguments)) as client:
+        yield client
+    if not client.majority.confirmed:
+        sys.stderr.write(
+            "quorate: warning: no majority of the brokers confirms this result, so it may be out of date\n"
+        )
 
 
 def zookeeper_client(arguments: argparse.Namespace) -> ZooKeeperClient:

@@ -74,11 +74,9 @@ class KafkaTarget(Target):
 
     async def create(self) -> None:
         unlimited = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
-        self._producer.switch_broker()
         await self._producer.create_topic(self.name, 1, config=unlimited)
 
     async def _leader(self, client: KafkaClient) -> str:
-        client.switch_broker()  # Ask another broker, because one that is cut off still names the former leader.
         return leader_address(client, await client.topic(self.name, offsets=False), 0)
 
     async def _produce(self, client: KafkaClient, value: str, acks: int) -> str:
@@ -108,7 +106,6 @@ class KafkaTarget(Target):
         return [topic.name for topic in await self._consumer.topics(offsets=False)]
 
     async def delete(self, name: str) -> None:
-        self._consumer.switch_broker()
         await self._consumer.delete_topic(name)
 
 

@@ -84,13 +84,12 @@ async def _consul(target: ClientTarget) -> None:
 
 async def _kafka(target: ClientTarget) -> None:
     from quorate.cluster.inspection.kafka import Login, probe
-    from quorate.cluster.inspection.kafka.connections import Connections
 
     if target.role == "broker":
         found = target.credentials
         login = Login(found["mechanism"], found["user"], found["password"]) if "password" in found else None
         # Double the timeout, because ``Connections`` limits each request to half of its timeout.
-        with closing(Connections(target.address, target.tls, login, 2 * target.timeout)) as connections:
+        with closing(probe.NewClient(target.address, target.tls, login, 2 * target.timeout)) as connections:
             await probe.run(connections)
 
 

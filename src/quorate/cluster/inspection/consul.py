@@ -13,7 +13,9 @@ from quorate.clients.registry.errors import RequestRejectedError
 from quorate.clients.registry.http import Response, Transport, escaped, parse_addresses, require_registry
 from quorate.clients.registry.records import PASSING, STATUSES
 from quorate.cluster.inspection.errors import AccessDeniedError
+from quorate.cluster.inspection.majority import Majority, Vote
 from quorate.cluster.inspection.service_model import CheckInfo, InstanceInfo
+from quorate.common.address import join_host_port
 from quorate.errors import RemoteProtocolError
 from quorate.faults import HELPER
 
@@ -54,7 +56,9 @@ class ConsulInspector:
         self, addresses: str, *, timeout: float = 5.0, tls: ssl.SSLContext | None = None, token: str = ""
     ) -> None:
         self._transport = Transport(parse_addresses(addresses), tls, token, HELPER)
+        self._agents = {join_host_port(*one): Transport([one], tls, token, HELPER) for one in self._transport.addresses}
         self._timeout = timeout
+        self.majority = Majority()
 
     async def services(self) -> Sequence[str]:
         """Return the names of all services, sorted."""
@@ -70,8 +74,12 @@ class ConsulInspector:
         return await self._get("/v1/health/state/any", lambda found: [_check(entry) for entry in found or ()])
 
     async def eureka_instances(self) -> Sequence[EurekaInstance]:
-        """Return the instances of all applications in Eureka's API, which only Quorate's agents serve."""
-        response = await self._request("GET", "/eureka/apps", None)
+        """Return the instances that most agents list in Eureka's API, which only Quorate's agents serve."""
+        _, found = await self.majority.ask(self._agents, self._eureka_instances_at, lambda listed: Vote(set(listed)))
+        return found
+
+    async def _eureka_instances_at(self, agent: str) -> Sequence[EurekaInstance]:
+        response = await self._request("GET", "/eureka/apps", None, agent=agent)
         try:
             return [_eureka_instance(one) for one in ElementTree.fromstring(response.body).iterfind("*/instance")]
         except ElementTree.ParseError:
@@ -116,9 +124,12 @@ class ConsulInspector:
         """End a session, with the same effects as its expiry."""
         require_registry(await self._request("PUT", f"/v1/session/destroy/{quote(session, safe='')}", None))
 
-    async def _request(self, method: str, path: str, query: Mapping[str, object] | None, body: bytes = b"") -> Response:
+    async def _request(
+        self, method: str, path: str, query: Mapping[str, object] | None, body: bytes = b"", *, agent: str | None = None
+    ) -> Response:
+        transport = self._transport if agent is None else self._agents[agent]
         try:
-            return await self._transport.request(method, path, query, body, seconds=self._timeout)
+            return await transport.request(method, path, query, body, seconds=self._timeout)
         except RequestRejectedError as error:
             if error.status in (401, 403):
                 raise AccessDeniedError(f"Consul denied access: {error}") from None

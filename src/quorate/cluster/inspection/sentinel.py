@@ -3,12 +3,13 @@
 import asyncio
 import os
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from quorate.cluster.inspection.addresses import split_addresses
 from quorate.cluster.inspection.errors import AccessDeniedError, InspectionError, NotFoundError, UnreachableError
+from quorate.cluster.inspection.majority import Majority, Vote
 from quorate.common.address import join_host_port, split_host_port
 from quorate.errors import RemoteProtocolError
 from quorate.servers.sentinel.protocol import resp
@@ -53,7 +54,7 @@ class MasterGroup:
 
 
 class SentinelInspector:
-    """Queries the first sentinel that responds. A call that fails raises an ``InspectionError``.
+    """Returns what most of the sentinels report. A call that fails raises an ``InspectionError``.
 
     Each of up to three sentinels gets an equal share of ``timeout`` seconds. A reply is limited to
     ``resp.REPLY_BYTES_MAX`` bytes.
@@ -71,18 +72,22 @@ class SentinelInspector:
         self._addresses = split_addresses(addresses)
         self._timeout = timeout
         self._tls = tls
+        self.majority = Majority()
         self._login = [("AUTH", user, password) if user else ("AUTH", password)] if password else []
 
     async def masters(self) -> Sequence[MonitoredInstance]:
         """Return the monitored masters, sorted by name."""
-        _, (found,) = await self._call(("SENTINEL", "MASTERS"))
-        return _instances(found)
+        return await self._ask(self._masters_at, _vote_on_masters)
 
     async def group(self, name: str) -> MasterGroup:
         """Return one master with its replicas and sentinels."""
         commands = [("SENTINEL", what, name) for what in ("MASTER", "REPLICAS", "SENTINELS")]
-        source, (master, replicas, sentinels) = await self._call(*commands)
-        return MasterGroup(_instance(master), _instances(replicas), _instances(sentinels), source)
+
+        async def group_at(sentinel: str) -> MasterGroup:
+            master, replicas, sentinels = await self.execute(sentinel, *commands)
+            return MasterGroup(_instance(master), _instances(replicas), _instances(sentinels), sentinel)
+
+        return await self._ask(group_at, _vote_on_group)
 
     async def health(self, *names: str) -> Sequence[MasterHealth]:
         """Return the health of the named masters, or of all.
@@ -90,15 +95,21 @@ class SentinelInspector:
         The original redis-sentinel lacks SENTINEL HEALTH, and a user may lack permission for it. The health is then
         derived from the instances that are down.
         """
+        return await self._ask(lambda sentinel: self._health_at(sentinel, names), _vote_on_health)
+
+    async def _masters_at(self, sentinel: str) -> Sequence[MonitoredInstance]:
+        return _instances((await self.execute(sentinel, ("SENTINEL", "MASTERS")))[0])
+
+    async def _health_at(self, sentinel: str, names: Sequence[str]) -> Sequence[MasterHealth]:
         try:
-            return parse_health((await self._call(("SENTINEL", "HEALTH", *names)))[1][0])
+            return parse_health((await self.execute(sentinel, ("SENTINEL", "HEALTH", *names)))[0])
         except UnreachableError:
             raise
         except InspectionError:
-            masters = [one for one in await self.masters() if not names or one.name in names]
+            masters = [one for one in await self._masters_at(sentinel) if not names or one.name in names]
         masters = sorted(masters, key=lambda one: not one.down)[:_ASSESSED_MAX]
-        _, found = await self._call(
-            *[("SENTINEL", what, one.name) for one in masters for what in ("REPLICAS", "SENTINELS")]
+        found = await self.execute(
+            sentinel, *[("SENTINEL", what, one.name) for one in masters for what in ("REPLICAS", "SENTINELS")]
         )
         return list(
             map(_derived_health, masters, map(_instances, found[::2]), map(_instances, found[1::2]), strict=False)
@@ -136,16 +147,13 @@ class SentinelInspector:
                 raise _error_of(reply)(f"{address} replied: {reply}")
         return replies[len(self._login) :]
 
-    async def _call(self, *commands: tuple[str, ...]) -> tuple[str, list[resp.Value]]:
-        failure = ""
-        for address in list(self._addresses):
-            try:
-                return address, await self.execute(address, *commands)
-            except UnreachableError as error:
-                failure = str(error)
-                # The next call starts with another sentinel.
-                self._addresses.sort(key=address.__eq__)
-        raise UnreachableError(f"no sentinel responded; last error: {failure}")
+    async def _ask[Response](
+        self, request: Callable[[str], Coroutine[Any, Any, Response]], vote_of: Callable[[Response], Vote]
+    ) -> Response:
+        try:
+            return (await self.majority.ask(self._addresses, request, vote_of))[1]
+        except UnreachableError as error:
+            raise UnreachableError(f"no sentinel responded; first error: {error}") from None
 
     async def _exchange(self, host: str, port: int, commands: Sequence[tuple[str, ...]]) -> list[resp.Value]:
         reader, writer = await asyncio.open_connection(host, port, ssl=self._tls)
@@ -160,6 +168,24 @@ class SentinelInspector:
             return replies[: len(commands)]
         finally:
             writer.transport.abort()
+
+
+def _vote_on_masters(masters: Sequence[MonitoredInstance]) -> Vote:
+    """In a tie, prefer the later failover, and then the sentinel that reaches more masters."""
+    rank = sum(one.number("config-epoch") for one in masters), -sum(one.down for one in masters)
+    return Vote({(one.name, one.address, one.down) for one in masters}, rank)
+
+
+def _vote_on_group(group: MasterGroup) -> Vote:
+    # Each sentinel lists all but itself, so only those that are down can be compared.
+    down = {one.address for one in (group.master, *group.replicas, *group.sentinels) if one.down}
+    facts = group.master.address, {one.address for one in group.replicas}, down
+    return Vote(facts, (group.master.number("config-epoch"), -len(down)))
+
+
+def _vote_on_health(assessed: Sequence[MasterHealth]) -> Vote:
+    facts = {one.name: (one.blocker is None, set(one.down), set(one.detached), set(one.in_sync)) for one in assessed}
+    return Vote(facts, (-sum(len(one.problems()) for one in assessed),))
 
 
 def _derived_health(

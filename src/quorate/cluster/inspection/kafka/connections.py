@@ -13,9 +13,10 @@ from quorate.cluster.inspection.errors import (
     NotFoundError,
     UnreachableError,
 )
+from quorate.cluster.inspection.majority import Majority, Vote
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import Handler
-from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.faults import HELPER
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -67,8 +68,6 @@ _ERRORS: Final[dict[ErrorCode, type[InspectionError]]] = {
     ErrorCode.GROUP_ID_NOT_FOUND: NotFoundError,
     ErrorCode.TOPIC_ALREADY_EXISTS: AlreadyExistsError,
 }
-_NEXT_BROKER_DELAY: Final = 500 * MILLISECOND
-"""If a broker has not sent the metadata after this long, the next one is asked too."""
 
 
 class RetriableError(UnreachableError):
@@ -187,6 +186,7 @@ class Connections:
 
     Attributes:
         brokers: The address of each broker, from the latest metadata.
+        majority: Chooses the broker whose metadata is used.
         request_timeout_ms: How long a broker may work on one request.
         optional_timeout: How many seconds to wait for something that a result can do without.
     """
@@ -199,6 +199,7 @@ class Connections:
         self._open: dict[str, _BrokerConnection] = {}
         self._responsive = self._bootstrap[0]
         self.brokers: dict[int, str] = {}
+        self.majority = Majority()
         self.request_timeout_ms = int(timeout * 400)
         self.optional_timeout = timeout / 4
 
@@ -207,11 +208,6 @@ class Connections:
         for connection in self._open.values():
             connection.close()
         self._open.clear()
-
-    def switch_broker(self) -> None:
-        """Get metadata from the next bootstrap server from now on, because the current one may be out of date."""
-        self._bootstrap = [*self._bootstrap[1:], self._bootstrap[0]]
-        self._responsive = self._bootstrap[0]
 
     async def request(self, address: str, api: Api, message: Message) -> Message:
         """Send one request to one broker, once, and return the response without looking at its error codes.
@@ -225,7 +221,7 @@ class Connections:
         return await connection.request(api, message)
 
     async def request_any(self, api: Api, message: Message) -> Message:
-        """Send one request to a broker that has just responded."""
+        """Send one request to a broker whose metadata is current."""
         await self.metadata([])
         return await self.request(self._responsive, api, message)
 
@@ -239,39 +235,33 @@ class Connections:
         return response
 
     async def metadata(self, topics: Iterable[str] | None) -> Message:
-        """Return the first Metadata response of any broker, for these topics or all. No topic is created."""
+        """Return the Metadata response of most brokers, for these topics or all. No topic is created."""
         names = None if topics is None else [{"name": name} for name in topics]
         message = {"topics": names, "allow_auto_topic_creation": False}
-        untried = list(dict.fromkeys((self._responsive, *self.brokers.values(), *self._bootstrap)))
-        in_flight: dict[asyncio.Task[Message], str] = {}
-        failures = []
+        addresses = self._responsive, *self.brokers.values(), *self._bootstrap
         try:
-            while untried or in_flight:
-                if untried:
-                    address = untried.pop(0)
-                    in_flight[asyncio.create_task(self.request(address, Api.METADATA, message))] = address
-                done, _ = await asyncio.wait(
-                    in_flight, timeout=_NEXT_BROKER_DELAY / SECOND, return_when=asyncio.FIRST_COMPLETED
-                )
-                for task in done:
-                    address = in_flight.pop(task)
-                    if isinstance(task.exception(), RetriableError):
-                        failures.append(str(task.exception()))
-                        continue
-                    response = task.result()
-                    self._responsive = address
-                    self.brokers = {row["node_id"]: address_of(row) for row in response["brokers"]} or self.brokers
-                    return response
-        finally:
-            for task in in_flight:
-                if not task.cancel():
-                    task.exception()
-        # Without any earlier response, the address or the security settings are probably wrong: do not retry.
-        reason = f"cannot reach Kafka at {failures[0]}"
-        if self.brokers:
-            raise RetriableError(reason)
-        hint = "; check whether the listener requires TLS or SASL" if "closed" in reason or "reset" in reason else ""
-        raise UnreachableError(reason + hint)
+            self._responsive, response = await self.majority.ask(
+                addresses, lambda address: self.request(address, Api.METADATA, message), self._vote
+            )
+        except RetriableError as error:
+            reason = f"cannot reach Kafka at {error}"
+            if self.brokers:
+                raise RetriableError(reason) from None
+            # Without any earlier response, the address or the security settings are probably wrong: do not retry.
+            if "closed" in reason or "reset" in reason:
+                reason += "; check whether the listener requires TLS or SASL"
+            raise UnreachableError(reason) from None
+        self.brokers = {row["node_id"]: address_of(row) for row in response["brokers"]} or self.brokers
+        return response
+
+    def _vote(self, metadata: Message) -> Vote:
+        brokers = sorted(map(address_of, metadata["brokers"]))
+        topics = {
+            topic["name"]: {partition["partition_index"]: partition for partition in topic["partitions"]}
+            for topic in metadata["topics"]
+        }
+        # In a tie, prefer the shorter list, because a broker that is cut off does not learn that it was fenced.
+        return Vote((brokers, topics), (bool(brokers), -len(brokers)), brokers)
 
     async def retry(self, attempt: Callable[[], Coroutine[Any, Any, Value]], seconds: float = 0.0) -> Value:
         """Call ``attempt`` until it raises no RetriableError. Raises UnreachableError when the time is up."""

@@ -18,7 +18,8 @@ from quorate.cluster.inspection.errors import (
 )
 from quorate.cluster.inspection.kafka import groups, topics
 from quorate.cluster.inspection.kafka.connections import Connections, RetriableError, UnsupportedApiError, check, gather
-from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.cluster.inspection.majority import Vote
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
 
 class _InternalTopic(NamedTuple):
@@ -46,7 +47,14 @@ _INTERNAL_TOPICS: Final = (
 )
 
 
-async def run(connections: Connections) -> None:
+class NewClient(Connections):
+    """Connections that believe the first broker that responds, as the client of an application does."""
+
+    def _vote(self, metadata: Message) -> Vote:
+        return Vote(None, members=[self._responsive])  # With a single voter, any response is accepted.
+
+
+async def run(connections: NewClient) -> None:
     """Reach every broker, partition leader and coordinator, and get a producer id. Raises InspectionError."""
     cluster = (await connections.metadata([]))["cluster_id"]
     await gather(_reach(connections, broker, cluster) for broker in connections.brokers)
