@@ -61,6 +61,8 @@ def verdict_of(members: Mapping[str, Health | None], *, members_only: bool = Fal
         text, dissenters = disagreement
         problems[text] = dissenters
         states |= dict.fromkeys(dissenters, DISAGREES)
+        # What a dissenter says about the cluster counts only if there is no majority.
+        confirmed = {name: health for name, health in confirmed.items() if name not in dissenters} or confirmed
     green = not problems
     for name, health in confirmed.items():
         for text in health.cluster_problems:

@@ -265,6 +265,11 @@ def _evidence(responses: Sequence[bytes]) -> Health:
             if state != "ok"
         ]
     view = {f"master of {name}": address for name, _, address, *_ in watched}
+    # A sentinel that is cut off reports the others, or the master, as down. The majority then overrules it.
+    view |= {f"state of {name}": "up" if state == "ok" else "down" for name, state, *_ in watched}
+    for one in health:
+        lacks_quorum = one.blocker is not None and one.blocker.cause == "no-quorum"
+        view[f"quorum for {one.name}"] = "missing" if lacks_quorum else "present"
     errors = re.search(r"\nquorate_internal_errors:(\d{1,9})", text)
     return Health("", problems, view, int(errors[1]) if errors else 0)
 
