@@ -85,16 +85,31 @@ _VALUES = (
     *("2024-01-01T10:00:00+08:00", "a\t", "a\t# comment", "\ta", "a\tb", "a\n      P: b", "|\n        0123"),
 )
 _COMMANDS = (r"""a "b\c" 'd\e' f\g "" h#i""", "a b;c", "a && b", "a 2>&1", "a 'b;c'", "a `b c` $$(d e)", "a 'b", "a\nb")
+_ESCAPES = r"""a\nb "c\nd\te\rf\\n" 'g\nh'"""
 
 CASES: dict[str, Files] = {
     **{f"line {line!a}": from_file(f"{line}\n") for line in _LINES},
     **{f"raw {line!a}": from_file(f"{line}\n", "{path: a.env, format: raw}") for line in _RAW_LINES},
     **{f"value {value!a}": {"compose.yaml": inline(value)} for value in _VALUES},
-    **{f"command {text!a}": command(text) for text in _COMMANDS},
+    **{f"command {text!a}": command(text) for text in (*_COMMANDS, _ESCAPES)},
     "a comment in GBK": from_file("# 密码\nP=1 # 密码\n".encode("gbk")),
     "an env file in UTF-16": from_file("P=1\r\n".encode("utf-16")),
     "an unknown format": from_file("P=1\n", "{path: a.env, format: ini}"),
     "an optional file": from_file("", "{path: b.env, required: False}"),
+    "an optional file with no": from_file("", "{path: b.env, required: no}"),
+    **{
+        f"an override that lists {path} again": {
+            **from_file("P=a\n", "a.env\n      - b.env"),
+            "b.env": "P=b\n",
+            "compose.override.yml": f"{_HEAD}    env_file: {path}\n",
+        }
+        for path in ("a.env", "./a.env")
+    },
+    "empty keys in an override": {
+        "compose.yaml": f"{inline('base')}    command: a\n",
+        "compose.override.yml": f"{_HEAD}    command:\n    environment:\n      # P: mine\n",
+    },
+    "an override with only comments": {"compose.yaml": inline("base"), "compose.override.yml": "# services:\n"},
     "an earlier env file": {**from_file("Q=1\n", "a.env\n      - b.env"), "b.env": "P=$Q\n"},
     "an env file that uses environment": from_file("P=$Q\n", "a.env\n    environment: {Q: own}"),
     "a name without a value": from_file("P=1\nSET=1\n", "a.env\n    environment: [P, SET]"),

@@ -156,7 +156,8 @@ class Container:
         written = keys.get("environment") or {}
         own = {name: value for name, value in written.items() if isinstance(value, str)}
         from_files: dict[str, str] = {}
-        for file in keys.get("env_file") or ():
+        # A file that is listed again, for example by an override file, keeps its first position.
+        for file in {(each.path, each.spelling): each for each in keys.get("env_file") or ()}.values():
             from_files |= file.read(self.project, own, from_files)
         # A name without a value in ``environment`` removes the value of an env file too.
         self.environment |= {name: value for name, value in from_files.items() if name not in written} | own

@@ -35,6 +35,8 @@ class EnvFile(NamedTuple):
     required: bool
     is_raw: bool
     variables: Mapping[str, str]
+    spelling: str = ""
+    """The path as it is written. To Docker Compose, ``a.env`` and ``./a.env`` are different entries."""
 
     def read(self, project: Project, own: Mapping[str, str], earlier: Mapping[str, str]) -> dict[str, str]:
         """Return the assignments. ``own`` is the service's ``environment``, and ``earlier`` comes from other files."""
@@ -113,7 +115,7 @@ class Document:
         if scope.depth > _MAX_DEPTH:
             raise origin.error("`extends` or `include` leads back to this line; remove the cycle")
         documents = parse_yaml(self._project.read(path, origin, user_files.SETTINGS_BYTES), str(path))
-        return [_with_services(content, path) for content in documents or [None]]
+        return [_with_services(content, path) for content in documents]
 
     def _add(self, content: dict[str, Any], path: Path, scope: _Scope) -> None:
         for section, value in content.items():
@@ -152,6 +154,8 @@ class Document:
             raise _malformed(name)
         own = Definition(name, {}, interpolation.unset, interpolation.errors)
         for key, value in written.items():
+            if value is None and key not in ("command", "entrypoint"):
+                continue  # An empty key, whose lines are often just commented out, keeps the value of an earlier file.
             try:
                 own.keys[key] = _normalized(key, value, scope)
             except MALFORMED:
@@ -164,7 +168,7 @@ class Document:
             scope = scope._replace(folder=path.parent)
         scope = scope._replace(depth=scope.depth + 1)
         contents = self._read(path, scope, base_name.origin) if file or scope.depth > _MAX_DEPTH else [content]
-        having = [each for each in contents if base_name in each.get("services", {})] or contents
+        having = [each for each in contents if base_name in each.get("services", {})] or [{}]
         bases = [self._service(base_name, each, path, scope) for each in having]
         return reduce(Definition.merged, bases).merged(own)
 
@@ -276,7 +280,8 @@ def _env_file(entry: Any, scope: _Scope) -> EnvFile:
     options: Any = {"path": entry} if isinstance(entry, str) else entry
     name = options["path"]
     is_raw = {None: False, "raw": True}[options.get("format")]
-    return EnvFile(scope.path(name), name.origin, options.get("required") != "false", is_raw, scope.variables)
+    is_required = options.get("required", "").lower() not in ("false", "no", "n", "off")
+    return EnvFile(scope.path(name), name.origin, is_required, is_raw, scope.variables, name)
 
 
 def _volume(entry: Any, scope: _Scope) -> tuple[str, Mount | None]:

@@ -17,9 +17,10 @@ _TIME: Final = re.compile(
     r"(?a)(\d{4})-(\d\d?)-(\d\d?)(?:([Tt ])(\d\d?):(\d\d?):(\d\d?)(\.\d{1,9})?(Z|[-+]\d\d:\d\d)?)?"
 )
 _PIECE: Final = re.compile(
-    r"""(?s)\\(?P<escaped>.)|'(?P<single>[^']*)'|"(?P<double>(?>(?:\\.|[^"\\])*))"|(?P<blank>[ \t\r\n]+)"""
+    r"""(?s)(?P<escaped>\\.)|'(?P<single>[^']*)'|"(?P<double>(?>(?:\\.|[^"\\])*))"|(?P<blank>[ \t\r\n]+)"""
     r"""|(?P<end>[;&|<>])|(?P<plain>`[^`]*`|\$\([^)]*\)|[^\\'"])|(?P<unclosed>.)"""
 )
+_ESCAPE: Final = re.compile(r"(?s)\\(.)")
 
 
 def printed(plain: str) -> str:
@@ -64,5 +65,9 @@ def words(command: str) -> list[str]:
         if kind == "blank":
             found.append([])
         else:
-            found[-1].append(re.sub(r"(?s)\\(.)", r"\1", piece[kind]) if kind == "double" else piece[kind])
+            found[-1].append(_ESCAPE.sub(_unescaped, piece[kind]) if kind in ("escaped", "double") else piece[kind])
     return ["".join(pieces) for pieces in found if pieces]
+
+
+def _unescaped(escape: re.Match[str]) -> str:
+    return {"n": "\n", "t": "\t"}.get(escape[1], escape[1])
