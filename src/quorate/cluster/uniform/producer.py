@@ -90,12 +90,18 @@ class UniformCluster(NamedTuple):
 
             validate_settings.check(SERVICES[name], folder.layout(name, 1, started))
         sys.stderr.writelines(f"{change}\n" for change in changes)
+        programs = _programs(folder, started)  # A refusal must come before the folder records this start.
+        started = list(programs)
         _warn_of_exposure(self.bind)
         folder.write(started)
         if not description.temporary:
             kept.save()
 
-        members = _members(folder, started, description.log_level)
+        members = [
+            _member(folder, SERVICES[name], folder.layout(name, number, started), program, description.log_level)
+            for name, program in programs.items()
+            for number in range(1, len(folder.ports[name]) + 1)
+        ]
         for name, login_hint in (("postgres", postgres.login_hint), ("mysql", mysql.login_hint)):
             if name in started:
                 sys.stderr.write(login_hint(folder.layout(name, 1, started)))
@@ -135,8 +141,11 @@ def _warn_of_exposure(bind: str) -> None:
         )
 
 
-def _members(folder: DataFolder, started: list[str], log_level: str) -> list[MemberSpec]:
-    """Return the members of these services. A service whose program is missing is removed from ``started``."""
+def _programs(folder: DataFolder, started: Sequence[str]) -> dict[str, str]:
+    """Return each service's program, or "" for Quorate's own servers. Raises UsageError.
+
+    A default service whose program is missing is reported and left out.
+    """
     programs: dict[str, str] = {}
     for service in [SERVICES[name] for name in started]:
         find = partial(mysql.find, mariadb=folder.options.mariadb) if service.name == "mysql" else service.program
@@ -146,13 +155,7 @@ def _members(folder: DataFolder, started: list[str], log_level: str) -> list[Mem
             if service.optional:
                 raise
             sys.stderr.write(f"{error}\n")
-            started.remove(service.name)
-            folder.write(started)
-    members = []
-    for name, program in programs.items():
-        for number in range(1, len(folder.ports[name]) + 1):
-            members.append(_member(folder, SERVICES[name], folder.layout(name, number, started), program, log_level))
-    return members
+    return programs
 
 
 def _member(folder: DataFolder, service: Service, layout: MemberLayout, program: str, log_level: str) -> MemberSpec:
