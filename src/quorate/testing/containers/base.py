@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Final, NoReturn, Self
 
 from quorate.cluster.messages import MemberStatus
 from quorate.cluster.services import HOST
-from quorate.common import properties
+from quorate.common import user_files
 from quorate.common.address import split_host_port
 from quorate.errors import ConfigError, UsageError
 from quorate.testing.cluster import Cluster
@@ -87,7 +87,7 @@ class Container:
     def with_env_file(self, env_file: str | os.PathLike[str]) -> Self:
         """Set the variables of a file with ``NAME=VALUE`` lines. Raises ConfigError for any other syntax."""
         path = os.fspath(env_file)
-        for number, line in enumerate(map(str.strip, properties.read(path).splitlines()), 1):
+        for number, line in enumerate(map(str.strip, user_files.read_text(path).split("\n")), 1):
             if line and not line.startswith("#"):
                 try:
                     self.with_env(*_assignment(line))
@@ -189,7 +189,10 @@ class Container:
         """Return the port on which the server listens. Raises UsageError unless the argument is ``self.port``."""
         if self._port_number(port) != self.port:
             self._refuse(f"the port {port}", f"the {self._noun} has only the port {self.port}")
-        return split_host_port(self._member().address)[1]
+        host, exposed = split_host_port(self._member().address)
+        if host != HOST:  # On HOST, this port may belong to the developer's own server.
+            raise UsageError(f"{self._kind}: the {self._noun} listens on port {exposed}, expected {self.port}")
+        return exposed
 
     def get_logs(self) -> tuple[bytes, bytes]:
         """Return the server's log as the standard output, and an empty standard error."""

@@ -6,6 +6,7 @@ mean there.
 
 import json
 import os
+import re
 import shlex
 import socket
 import tempfile
@@ -182,6 +183,8 @@ class RedisContainer(InstalledContainer):
 
     def _definition(self, port: int) -> dict[str, Any]:
         command = self._command or ["redis-server"]
+        if not re.fullmatch(r"-.*|.*\.conf|(.*/)?(redis|valkey)-server", command[0]):  # A shell takes no --port.
+            return {"ports": [f"{port}:{self.port}"], "command": command}
         return {"ports": [f"{port}:{port}"], "command": [*command, "--port", str(port)]}
 
     def get_client(self, **kwargs: Any) -> Redis:

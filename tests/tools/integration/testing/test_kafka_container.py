@@ -99,6 +99,9 @@ def test_env_file(tmp_path: Path) -> None:
         path.write_text(f"\n{line}\n")
         with pytest.raises(ConfigError, match=r"\.env:2: expected NAME=VALUE"):
             KafkaContainer().with_env_file(path)
+    path.write_text("\nA=北京\n", encoding="gbk")
+    with pytest.raises(ConfigError, match=r"\.env:2: the text is not in UTF-8"):
+        KafkaContainer().with_env_file(path)
 
 
 def test_a_rule_that_never_fired_fails_the_block() -> None:
