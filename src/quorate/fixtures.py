@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from itertools import takewhile
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
@@ -41,16 +41,11 @@ _LINES: Final = 30
 """The maximum number of lines from each member's log in a report."""
 _WITH_SCHEMA: Final = ("postgres", "mysql", "mariadb")
 
-
-class _Mark(NamedTuple):
-    """The state of a cluster when a test began to use it."""
-
-    time: float
-    log_sizes: dict[str, tuple[Path, int]]
-
-
 _CLUSTERS: Final[pytest.StashKey[FixtureClusters]] = pytest.StashKey()
-_MARKS: Final = pytest.StashKey[dict["Cluster", _Mark]]()
+_EARLIER_FAULTS: Final = pytest.StashKey[dict["Cluster", int]]()
+"""The number of each cluster's faults before a test's setup."""
+_MARKS: Final = pytest.StashKey[dict["Cluster", dict[str, tuple[Path, int]]]]()
+"""The path and the size of each member's log when a test began to use its cluster."""
 _FAILED: Final = pytest.StashKey[bool]()
 _TAKEN: Final[set[str]] = set()
 """The names of the fixtures of the plugins that pytest has loaded before this one."""
@@ -160,10 +155,12 @@ def _cluster(request: pytest.FixtureRequest, service: str) -> Iterator[Cluster]:
 
 
 def _mark(item: pytest.Item, cluster: Cluster) -> None:
-    from quorate.runtime import real_clock
-
     sizes = {name: (path, path.stat().st_size) for name, path in cluster.logs().items()}
-    item.stash.setdefault(_MARKS, {}).setdefault(cluster, _Mark(real_clock.wall(), sizes))
+    item.stash.setdefault(_MARKS, {}).setdefault(cluster, sizes)
+
+
+def _running_clusters() -> list[Cluster]:
+    return list(getattr(sys.modules.get("quorate.testing.cluster"), "_RUNNING", ()))
 
 
 def _end_rules(cluster: Cluster) -> str | None:
@@ -173,6 +170,12 @@ def _end_rules(cluster: Cluster) -> str | None:
         return cluster._end_rules()
     except ClusterError as error:  # Return the error, because an exception in a hook would end the whole run.
         return str(error)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Count the faults before the test's fixtures run, because they may inject some too (pytest hook)."""
+    item.stash[_EARLIER_FAULTS] = {cluster: len(cluster.faults) for cluster in _running_clusters()}
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -188,7 +191,7 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any]:
     """Add the injected faults and the members' logs to the report of a failed test (pytest hook).
 
-    Fault times are in seconds since the test first used a cluster. The report shows only the last lines that each
+    Fault times are in seconds since the first fault. The report shows only the last lines that each
     member logged during the test.
 
     This hook also removes the fault rules when the test ends, and fails the test if one of them never fired.
@@ -197,23 +200,23 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
         item.stash[_FAILED] = True
     report = (yield).get_result()
     marks = {cluster: mark for cluster, mark in item.stash.get(_MARKS, {}).items() if cluster.running}
+    # Take the rules and faults of all running clusters, not only of those in ``marks``. The test may have used a
+    # cluster that is not among its arguments, or it may not have been called at all.
+    clusters = _running_clusters()
     if call.when != "setup" or call.excinfo is not None:
-        # End the rules of all running clusters, not only of those in ``marks``. The test may have used a cluster that
-        # is not among its arguments, or it may not have been called at all.
-        clusters = list(getattr(sys.modules.get("quorate.testing.cluster"), "_RUNNING", ()))
         failure = "\n".join(filter(None, map(_end_rules, clusters)))
         if failure and report.passed:
             report.outcome, report.longrepr = "failed", failure
             item.stash[_FAILED] = True
-    if report.failed and marks:
+    earlier = item.stash.get(_EARLIER_FAULTS, {})
+    faults = sorted(fault for cluster in clusters for fault in cluster.faults[earlier.get(cluster, 0) :])
+    if report.failed and (marks or faults):
         from quorate.cluster.unsupported_requests import explanations
 
-        began = min(mark.time for mark in marks.values())
-        faults = sorted(fault for cluster, mark in marks.items() for fault in cluster.faults if fault[0] >= mark.time)
-        lines = [f"{at - began:8.3f} s  {what}" for at, what in faults]
+        lines = [f"{at - faults[0][0]:8.3f} s  {what}" for at, what in faults]
         report.sections.append(("injected faults", "\n".join(lines) or "nothing"))
         for mark in marks.values():
-            for name, (path, size) in mark.log_sizes.items():
+            for name, (path, size) in mark.items():
                 with path.open("rb") as file:
                     file.seek(size)
                     logged = file.read().decode("utf-8", "replace").splitlines()

@@ -11,6 +11,7 @@ from quorate.cluster.inspection.errors import NotEmptyError, NotFoundError
 from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.cluster.services.table import ADMIN
 from quorate.common.time_units import SECOND
+from quorate.runtime import real_clock
 from quorate.servers.zookeeper.protocol.constants import HELPER_XID
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService
@@ -94,7 +95,9 @@ class ZooKeeperService(HostsService):
                 while True:
                     await take_over()
 
+        began = real_clock.wall()
         self._client.run(work())
+        self._control.faults.append((began, f"expire session {id:#x}"))
 
     def advance(self, seconds: float) -> None:
         """Advance the clock. This removes expired TTL nodes and empty containers, and expires disconnected sessions.
