@@ -1,8 +1,9 @@
 """The base class of the database servers in a test cluster."""
 
 import os
+from collections.abc import Collection
 
-from quorate.testing.members import Service
+from quorate.testing.members import Service, SharedState
 from quorate.testing.specs import DatabaseSpec
 from quorate.testing.urls import server_url
 
@@ -11,6 +12,11 @@ class DatabaseService(Service):
     """A real database server. Its one member, ``leader``, can be killed, stopped and paused."""
 
     leader_roles = ("primary",)
+
+    def __init__(self, service_set: SharedState) -> None:
+        super().__init__(service_set)
+        self._schema_accounts: set[str] = set()
+        """The roles or users that the schema has created. They outlive its database, but it creates them again."""
 
     @property
     def url(self) -> str:
@@ -27,11 +33,26 @@ class DatabaseService(Service):
             DatabaseService.reset(self)
 
     def _load_schema(self) -> None:
-        for step in self._spec.schema_steps if isinstance(self._spec, DatabaseSpec) else ():
-            if callable(step):
-                step(self.url)
-            else:
-                self._run_file(os.fspath(step))
+        if not isinstance(self._spec, DatabaseSpec) or not self._spec.schema:
+            return
+        if self._schema_accounts:
+            self._drop_accounts(self._schema_accounts)
+        before = self._accounts()
+        try:
+            for step in self._spec.schema_steps:
+                if callable(step):
+                    step(self.url)
+                else:
+                    self._run_file(os.fspath(step))
+        finally:
+            self._schema_accounts = self._accounts() - before
+
+    def _accounts(self) -> set[str]:
+        """Return the quoted names of the server's roles or users."""
+        raise NotImplementedError
+
+    def _drop_accounts(self, names: Collection[str]) -> None:
+        raise NotImplementedError
 
     def _run_file(self, path: str) -> None:
         """Run an SQL file in the database of ``url``. Raises ClusterError."""

@@ -36,8 +36,6 @@ class KafkaService(HostsService):
 
     def __init__(self, service_set: SharedState) -> None:
         super().__init__(service_set)
-        self._created: dict[str, object] = {}
-        """The arguments with which ``create_topic`` has created each topic."""
         self._emptied: set[str] = set()
         """The topics that ``reset`` has kept, and that ``create_topic`` has not been asked for since."""
 
@@ -71,6 +69,8 @@ class KafkaService(HostsService):
     ) -> None:
         """Create a topic, and return once the brokers know it. A topic from before ``reset`` is no obstacle.
 
+        Such a topic stays if it matches the arguments. Otherwise it is replaced, which can stall running clients.
+
         Args:
             name: The topic's name.
             partitions: The number of partitions, or None for the brokers' default.
@@ -83,14 +83,12 @@ class KafkaService(HostsService):
         async def work(client: KafkaClient) -> None:
             if name in self._emptied:
                 with suppress(NotFoundError):
-                    await client.topic(name, offsets=False)
-                    if self._created.get(name, (None, None, {})) == arguments:
+                    if await kafka_admin.is_like_new_topic(client, name, *arguments):
                         return  # Running clients go on only if the topic stays.
                     await client.delete_topic(name)
             await client.create_topic(name, *arguments)
 
         self._run(work)
-        self._created[name] = arguments
         self._emptied.discard(name)
 
     def produce(

@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import uuid
 from collections.abc import Collection, Mapping
 from typing import Final
 
@@ -152,6 +153,29 @@ async def _empty(client: KafkaClient, name: str) -> None:
         await client.retry(attempt)
     finally:
         await client.alter_topic(name, config={_POLICY: policy or None})
+
+
+async def is_like_new_topic(
+    client: KafkaClient, name: str, partitions: int | None, replication_factor: int | None, config: Mapping[str, str]
+) -> bool:
+    """Return whether a topic is what ``create_topic`` would make of these arguments. Raises NotFoundError."""
+
+    async def plan() -> Message:
+        # The brokers fill in their defaults when they validate a topic, but only if its name is free.
+        row = {
+            "name": uuid.uuid4().hex,
+            "num_partitions": -1 if partitions is None else partitions,
+            "replication_factor": -1 if replication_factor is None else replication_factor,
+        }
+        message = {"topics": [row], "timeout_ms": client.request_timeout_ms, "validate_only": True}
+        result: Message = (await client.request_any(Api.CREATE_TOPICS, message))["topics"][0]
+        check(result, f"create topic {name}")
+        return result
+
+    found = (await client.topic(name, offsets=False)).partitions
+    overrides = {setting.name: setting.value for setting in await client.topic_settings(name) if setting.overridden}
+    new = await client.retry(plan)
+    return (len(found), len(found[0].replicas), overrides) == (new["num_partitions"], new["replication_factor"], config)
 
 
 async def _delete_groups(client: KafkaClient) -> None:

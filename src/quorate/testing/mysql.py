@@ -1,6 +1,7 @@
 """The real MySQL or MariaDB server of a test cluster."""
 
 import os
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -74,7 +75,7 @@ class MySqlService(DatabaseService):
     def reset(self) -> None:
         """Drop all databases, with their sessions and prepared transactions, and create one with the schema.
 
-        Users remain.
+        Users remain, unless the schema has created them.
         """
         for address in self.addresses:
             self._end_transactions(address)
@@ -104,6 +105,15 @@ class MySqlService(DatabaseService):
                 run_script(cursor.connection, script, path)
         except (InspectionError, ConfigError) as error:
             raise ClusterError(str(error)) from None
+
+    def _accounts(self) -> set[str]:
+        rows = self._execute(self.addresses[0], "select user, host from mysql.user")
+        return {_identifier(user) + (f"@{_identifier(host)}" if host else "") for user, host in rows}
+
+    def _drop_accounts(self, names: Collection[str]) -> None:
+        # In MariaDB, a role has no host, and only DROP ROLE removes it.
+        statements = [f"drop {'user' if '`@`' in name else 'role'} if exists {name}" for name in names]
+        self._execute(self.addresses[0], *statements)
 
     def _has_tables(self) -> bool:
         return bool(self._execute(self.addresses[0], f"show tables from {_identifier(self._credentials['database'])}"))

@@ -1,6 +1,7 @@
 """The real PostgreSQL server of a test cluster."""
 
 import os
+from collections.abc import Collection
 from typing import Final
 
 from quorate.cluster.control_client import ClusterError
@@ -49,7 +50,7 @@ class PostgresService(DatabaseService):
     def reset(self) -> None:
         """Drop all databases, with their sessions and prepared transactions, and create one with the schema.
 
-        Roles remain.
+        Roles remain, unless the schema has created them.
         """
         for address in self.addresses:
             for database in self._execute(address, "select distinct database from pg_prepared_xacts").splitlines():
@@ -59,6 +60,12 @@ class PostgresService(DatabaseService):
 
     def _run_file(self, path: str) -> None:
         self._execute(self.addresses[0], r"\include :file", self._credentials["database"], file=os.path.abspath(path))
+
+    def _accounts(self) -> set[str]:
+        return set(self._execute(self.addresses[0], "select quote_ident(rolname) from pg_roles").splitlines())
+
+    def _drop_accounts(self, names: Collection[str]) -> None:
+        self._execute(self.addresses[0], f"drop role if exists {', '.join(names)}")
 
     def _has_tables(self) -> bool:
         return bool(self._execute(self.addresses[0], "table pg_stat_user_tables", self._credentials["database"]))

@@ -188,7 +188,7 @@ def test_a_script_is_split_as_by_the_client() -> None:
 
 def test_a_reset_restores_the_schema(product: str, tmp_path: Path) -> None:
     file = tmp_path / "schema.sql"
-    file.write_text("create table wallet (n int);\ninsert into wallet values (5);\n")
+    file.write_text("create table wallet (n int);\ninsert into wallet values (5); create user shop; create role r;")
     with Cluster(**(MySql if product == "mysql" else MariaDb)(schema=file).argument) as cluster:
         for _ in range(2):
             assert query(cluster.mysql.url, "update wallet set n = n + 1", "select n from wallet") == [6]

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -24,7 +25,10 @@ from quorate.testing import Cluster, ClusterError, Postgres, PostgresContainer, 
 
 pytestmark = pytest.mark.slow
 
-SCHEMA = "create table coupon (n int); create table wallet (n int); insert into wallet values (5);\n"
+SCHEMA = """
+create table coupon (n int); create table wallet (n int); insert into wallet values (5);
+create role "Reader"; grant select on wallet to "Reader";
+"""
 
 
 @pytest.fixture(scope="module")
@@ -53,8 +57,9 @@ def test_postgres_has_the_case_and_the_order_of_its_image(cluster: Cluster) -> N
 
 
 def test_a_reset_restores_the_schema(cluster: Cluster) -> None:
-    for _ in range(2):
+    for role in ("create role own", "drop role own"):
         with psycopg.connect(cluster.postgres.url) as database:
+            database.execute(role)
             assert database.execute("delete from wallet returning n").fetchall() == [(6,)]
         cluster.postgres.reset()
     assert cluster.postgres.requests() == []
@@ -94,6 +99,19 @@ def test_a_running_consumer_goes_on_after_a_reset(cluster: Cluster) -> None:
     assert policy["cleanup.policy"] == "compact"
     kafka.create_topic("latest", partitions=3)
     assert kafka.produce("latest", "value", partition=2)[0].offset == 0
+
+
+def test_after_a_reset_only_a_topic_that_differs_is_replaced(cluster: Cluster) -> None:
+    kafka, config = cluster.kafka, {"retention.ms": "3600000"}
+    kafka._run(lambda client: client.create_topic("declared", 2, 1, config))
+    kafka.create_topic("grown")
+    kafka._run(lambda client: client.alter_topic("grown", partitions=2))
+    for topic in ("declared", "grown"):
+        kafka.produce(topic, "old", partition=0)
+    kafka.reset()
+    kafka.create_topic("declared", partitions=2, config=config)
+    kafka.create_topic("grown")
+    assert [kafka.produce(topic, "new", partition=0)[0].offset for topic in ("declared", "grown")] == [1, 0]
 
 
 async def wait_for_another_task(cluster: Cluster) -> list[bytes | None]:
@@ -152,6 +170,35 @@ def test_the_fixtures_fit_into_a_project(tmp_path: Path) -> None:
     assert "4 passed" in done.stdout, done.stdout
 
 
+FAULTS = """
+import pytest
+from kazoo.client import KazooClient
+from quorate.testing import Cluster
+
+@pytest.fixture
+def slow(session_redis):
+    session_redis.delay(1)
+
+@pytest.fixture
+def hidden():
+    with Cluster(zookeeper=1) as cluster:
+        yield [cluster.zookeeper]
+
+def test_fails(slow, hidden):
+    client = KazooClient(hidden[0].hosts)
+    client.start()
+    hidden[0].expire(client)
+    client.stop()
+    assert False
+"""
+
+
+def test_a_report_has_the_faults_of_fixtures_and_of_all_clusters(tmp_path: Path) -> None:
+    (tmp_path / "test_project.py").write_text(FAULTS)
+    done = python(tmp_path, "-m", "pytest", "--disable-plugin-autoload", "-p", "quorate.fixtures")
+    assert re.search(r"injected faults -+\n.* s  delay redis/1 1\n.* s  expire session 0x", done.stdout), done.stdout
+
+
 def test_a_postgres_container(tmp_path: Path) -> None:
     (tmp_path / "schema.sql").write_text(SCHEMA)
     with pytest.warns(UserWarning, match="the image postgres:16-alpine has no effect") as warned:
@@ -178,6 +225,20 @@ def test_a_redis_container() -> None:
             container.exec("ls")
 
 
+def test_a_redis_container_that_a_shell_starts_has_a_port_of_its_own() -> None:
+    with RedisContainer(command="sh -c 'redis-server --maxmemory 1000000'") as container:
+        assert container.get_exposed_port(6379) != 6379
+        with container.get_client() as client:
+            assert client.config_get("maxmemory") == {"maxmemory": "1000000"}
+    with pytest.warns(UserWarning, match="nothing listens"):
+        container.with_command("sh -c 'redis-server --port 6380'").start()
+    try:
+        with pytest.raises(UsageError, match="listens on port 6380, expected 6379"):
+            container.get_client()
+    finally:
+        container.stop()
+
+
 def test_run_names_the_services_that_were_not_used(tmp_path: Path) -> None:
     client = "import os, redis; redis.from_url(os.environ['REDIS_URL']).get('key')"
     done = python(tmp_path, "-m", "quorate", "run", "--services=kafka=1,redis=1", "--", sys.executable, "-c", client)
@@ -197,6 +258,8 @@ def test_a_plain_up_starts_the_same_services_on_the_chosen_port(tmp_path: Path) 
     assert first == f"ready\nredis 127.0.0.1:{port}\n"
     with socket.create_server(("127.0.0.1", port)):
         assert f"port {port} for redis (member 1) is unavailable" in up().stderr
+    (tmp_path / "data/mysql/1/data").mkdir(parents=True)
+    assert "which MariaDB cannot read" in up("--services=mariadb").stderr
     assert up().stdout == first
     (tmp_path / "compose.yaml").write_text("services: {cache: {image: redis}}")
     assert up("--compose").returncode == 0
