@@ -17,7 +17,8 @@ def test_concurrent_requests_that_fail_together_move_on_by_one_member() -> None:
             async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
                 await reader.readuntil(b"\r\n\r\n")
                 asked.append(name)
-                await both_arrived.wait()
+                if len(asked) <= both_arrived.parties:
+                    await both_arrived.wait()
                 writer.write(b"HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n" % status)
                 writer.close()
 
