@@ -219,7 +219,7 @@ class Cluster:
         return variables | framework_variables(variables)
 
     def reset(self) -> None:
-        """Delete the data of every service, without a restart."""
+        """Delete the data of every service. Only a database with init files is restarted for that."""
         self._running().reset()
 
     def heal(self) -> None:

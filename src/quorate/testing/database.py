@@ -1,8 +1,12 @@
 """The base class of the database servers in a test cluster."""
 
+import json
 import os
 from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
 
+from quorate.cluster.services.database import CREATION, DATA, NEW
 from quorate.testing.members import Service, SharedState
 from quorate.testing.specs import DatabaseSpec
 from quorate.testing.urls import server_url
@@ -24,13 +28,28 @@ class DatabaseService(Service):
         return server_url(self.name, self.addresses[0], self._credentials)
 
     def reset(self) -> None:
+        """Drop all databases, with their sessions and prepared transactions, and create one with the schema.
+
+        Roles and users remain, unless the schema has created them. A server with init files is instead started again
+        without its data, as a new container is, so that those files run again.
+        """
+        for member in self.members:
+            folder = Path(member.log).parent
+            if (folder / CREATION).exists() and json.loads((folder / CREATION).read_bytes())["init_files"]:
+                member.kill()
+                with suppress(FileNotFoundError):  # An init file has failed in the previous reset.
+                    (folder / DATA).rename(folder / NEW)
+                member.start()
+            else:
+                self._drop_databases(member.address)
         self._load_schema()
         super().reset()
 
     def _prepare(self) -> None:
         # A kept data folder has its schema from an earlier start.
         if isinstance(self._spec, DatabaseSpec) and self._spec.schema and not self._has_tables():
-            DatabaseService.reset(self)
+            self._load_schema()
+            super().reset()
 
     def _load_schema(self) -> None:
         if not isinstance(self._spec, DatabaseSpec) or not self._spec.schema:
@@ -46,6 +65,10 @@ class DatabaseService(Service):
                     self._run_file(os.fspath(step))
         finally:
             self._schema_accounts = self._accounts() - before
+
+    def _drop_databases(self, address: str) -> None:
+        """Replace all databases of a server with an empty one."""
+        raise NotImplementedError
 
     def _accounts(self) -> set[str]:
         """Return the quoted names of the server's roles or users."""

@@ -72,19 +72,13 @@ class MySqlService(DatabaseService):
             "MYSQL_HOME": os.environ.get("MYSQL_HOME") or _CLIENT_GUARDS["MARIADB_HOME"],
         }
 
-    def reset(self) -> None:
-        """Drop all databases, with their sessions and prepared transactions, and create one with the schema.
-
-        Users remain, unless the schema has created them.
-        """
-        for address in self.addresses:
-            self._end_transactions(address)
-            names = [name for (name,) in self._execute(address, "show databases") if name not in SYSTEM_DATABASES]
-            statements = [f"drop database {_identifier(name)}" for name in names]
-            if first := self._service_set.credentials[address]["database"]:
-                statements.append(f"create database if not exists {_identifier(first)}")
-            self._execute(address, "set foreign_key_checks = 0", *statements)
-        super().reset()
+    def _drop_databases(self, address: str) -> None:
+        self._end_transactions(address)
+        names = [name for (name,) in self._execute(address, "show databases") if name not in SYSTEM_DATABASES]
+        statements = [f"drop database {_identifier(name)}" for name in names]
+        if first := self._service_set.credentials[address]["database"]:
+            statements.append(f"create database if not exists {_identifier(first)}")
+        self._execute(address, "set foreign_key_checks = 0", *statements)
 
     def _end_transactions(self, address: str) -> None:
         clients = set(self._execute(address, _CLIENTS))

@@ -47,16 +47,10 @@ class PostgresService(DatabaseService):
         address = self.addresses[0]
         return {"DATABASE_URL": self.url, **libpq_variables(address, self._service_set.credentials[address])}
 
-    def reset(self) -> None:
-        """Drop all databases, with their sessions and prepared transactions, and create one with the schema.
-
-        Roles remain, unless the schema has created them.
-        """
-        for address in self.addresses:
-            for database in self._execute(address, "select distinct database from pg_prepared_xacts").splitlines():
-                self._execute(address, _ROLL_BACK, database)
-            self._execute(address, _RECREATE)
-        super().reset()
+    def _drop_databases(self, address: str) -> None:
+        for database in self._execute(address, "select distinct database from pg_prepared_xacts").splitlines():
+            self._execute(address, _ROLL_BACK, database)
+        self._execute(address, _RECREATE)
 
     def _run_file(self, path: str) -> None:
         self._execute(self.addresses[0], r"\include :file", self._credentials["database"], file=os.path.abspath(path))

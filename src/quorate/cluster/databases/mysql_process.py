@@ -19,8 +19,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from quorate.cluster.databases.wrapper import NEW, POLL_INTERVAL, Wrapper
-from quorate.cluster.services.database import CREATION, DATA, cache_folder
+from quorate.cluster.databases.wrapper import POLL_INTERVAL, Wrapper
+from quorate.cluster.services.database import CREATION, DATA, NEW, cache_folder
 from quorate.cluster.services.mysql import ADMIN, USER, InitialData, find, product
 from quorate.cluster.services.table import MemberLayout
 from quorate.common.time_units import SECOND

@@ -17,8 +17,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from quorate.cluster.databases.wrapper import NEW, POLL_INTERVAL, Wrapper
-from quorate.cluster.services.database import CREATION, DATA
+from quorate.cluster.databases.wrapper import POLL_INTERVAL, Wrapper
+from quorate.cluster.services.database import CREATION, DATA, NEW
 from quorate.cluster.services.postgres import DATABASE, HBA, IMAGE_LOCALE, PENDING, Database, find
 from quorate.cluster.services.table import MemberLayout
 from quorate.common import user_files

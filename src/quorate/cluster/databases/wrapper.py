@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import ClassVar, Final
 
 from quorate.cluster import launcher
-from quorate.cluster.services.database import CLOCK_SHIFT, DATA
+from quorate.cluster.services.database import CLOCK_SHIFT, DATA, NEW
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.runtime.process import faketime, pdeathsig, syscalls
@@ -30,7 +30,6 @@ _CRASH: Final = signal.SIGUSR1
 _SIGNALS: Final = (_CRASH, signal.SIGTERM, signal.SIGCHLD)
 _GRACE: Final = 5 * SECOND
 """How long a program gets to release its shared memory before it is killed. SIGKILL would leak that memory."""
-NEW: Final = f"{DATA}.new"
 POLL_INTERVAL: Final = 20 * MILLISECOND
 
 

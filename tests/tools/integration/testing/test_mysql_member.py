@@ -144,6 +144,9 @@ def test_an_image_has_its_users_settings_and_init_files(product: str, tmp_path: 
         plugins = query(server.admin_url(), "use other", "select distinct plugin from mysql.user where host = '%'")
         assert plugins == ["mysql_native_password"]
         assert query(f"mysql://root:root@{server.addresses[0]}", "select 1") == [1]
+        query(server.url, "update t set n = 3")
+        cluster.reset()
+        assert query(server.url, "select n from t") == [2]
 
 
 @pytest.mark.parametrize("product", ["mariadb"], indirect=True)

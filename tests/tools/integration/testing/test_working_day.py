@@ -212,6 +212,16 @@ def test_a_postgres_container(tmp_path: Path) -> None:
     assert container.status == "exited"
 
 
+def test_a_reset_runs_the_init_files_again(tmp_path: Path) -> None:
+    (tmp_path / "schema.sql").write_text(f"{SCHEMA}; create role shop")
+    with PostgresContainer(driver=None).with_volume_mapping(tmp_path, "/docker-entrypoint-initdb.d") as container:
+        with psycopg.connect(container.get_connection_url()) as database:
+            database.execute("update wallet set n = 6")
+        container.cluster.reset()
+        with psycopg.connect(container.get_connection_url()) as database:
+            assert database.execute("table wallet").fetchall() == [(5,)]
+
+
 def test_a_redis_container() -> None:
     (port,) = free_ports(1)
     container = RedisContainer(password="secret").with_bind_ports(6379, port)
