@@ -5,6 +5,8 @@ import json
 import os
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -101,6 +103,13 @@ class Page:
         while self._documents < expected:
             self._next()
         self.until("document.readyState == 'complete'")
+
+    @contextmanager
+    def another_tab(self, url: str) -> Iterator[None]:
+        """Keep a page open in a tab behind this one."""
+        target = self._request("Target.createTarget", url=url, background=True)["targetId"]
+        yield
+        self._request("Target.closeTarget", targetId=target)
 
     def follow(self, selector: str) -> None:
         """Wait for a link or a button, click it, and wait for the next page."""

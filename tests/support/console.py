@@ -163,16 +163,16 @@ def log_in(printed: str) -> dict[str, str]:
 
 
 def page_of(printed: str, path: str = "/") -> str:
-    """Return the URL of a page, with the token of the URL that a console has printed."""
-    origin, token = printed.split("/?token=")
-    return f"{origin}{path}{'&' if '?' in path else '?'}token={token}"
+    """Return the URL of a page, with the token, if any, of the URL that a console has printed."""
+    origin, _, token = printed.partition("/?token=")
+    return f"{origin}{path}{'&' if '?' in path else '?'}token={token}" if token else origin.rstrip("/") + path
 
 
 class Ui:
     """A running ``quorate ui``. ``url`` has no path, and ``printed`` is the URL that the command printed."""
 
-    def __init__(self, *options: str) -> None:
-        command = [sys.executable, "-m", "quorate", "ui", "--listen", f"127.0.0.1:{free_ports(1)[0]}", *options]
+    def __init__(self, *options: str, port: int = 0, python: str = sys.executable) -> None:
+        command = [python, "-m", "quorate", "ui", "--listen", f"127.0.0.1:{port or free_ports(1)[0]}", *options]
         self._process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         assert self._process.stdout is not None
         _, self.printed = self._process.stdout.readline().split()

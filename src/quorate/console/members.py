@@ -32,8 +32,8 @@ class MemberTable(NamedTuple):
     name: str
     columns: Sequence[str]
     members: list[MemberRow]
-    problems: Sequence[str] = ()
-    """The problems that ``cluster.verdict`` has found, if the service is not healthy."""
+    problems: Mapping[str, Sequence[str]] = {}
+    """The problems that ``cluster.verdict`` has found if the service is not healthy, each with its members."""
 
 
 async def probe_members(env: Environment, addresses: Mapping[str, Sequence[Address]]) -> list[MemberTable]:
@@ -59,7 +59,7 @@ async def probe_members(env: Environment, addresses: Mapping[str, Sequence[Addre
             for address, (replies, progress) in own.items()
         ]
         columns = list(dict.fromkeys(("epoch", unit, *service.columns)))
-        tables.append(MemberTable(name, columns, rows, () if verdict.green else list(verdict.problems)))
+        tables.append(MemberTable(name, columns, rows, {} if verdict.green else verdict.problems))
     return tables
 
 

@@ -37,11 +37,13 @@ _SECURITY: Final = (
 )
 _PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
 _HTML: Final = "text/html; charset=utf-8"
+_PING: Final = "ping"
+"""A page asks here whether the console responds and accepts its token, before it submits typed text."""
 _DEMO_API: Final = "learn/run"
 _PLAYGROUND_API: Final = "learn/replay"
 _PLAYGROUND: Final = "learn/playground"
 _FAULTS_API: Final = ("faults/rules", "faults/wait", "faults/requests")
-_FAULT_METHODS: Final = {"faults": ("POST",), "faults/rules": ("POST", "DELETE")}
+_FAULT_METHODS: Final = {"": ("POST",), "faults": ("POST",), "faults/rules": ("POST", "DELETE")}
 _TOKEN_REQUIRED: Final = translatable("this console requires a token: open the URL that was printed when it started")
 _LOCKED: Final = """<!doctype html>
 <html lang="{language}">
@@ -173,6 +175,8 @@ class Console:
             return method_not_allowed("GET, HEAD")
         if (file := _static_files().get(path)) is not None:
             return file
+        if path == _PING:
+            return Response(204, headers=_PRIVATE)
         if len(self._loading) >= _REQUESTS_MAX:
             return error_response(503, "the console is loading too many pages")
         pending = Pending()
@@ -216,15 +220,18 @@ class Console:
             # A view is imported on first use, and off the loop, because a Consul server also serves clients.
             views = await asyncio.to_thread(import_module, f"quorate.console.views.{module}")
             async with asyncio.timeout(_TIMEOUT / SECOND):
+                refusal = None
                 if request.method == "POST":
-                    await views.submit(self.sources, Query(query.path, parse_qsl(request.body.decode("latin-1"))))
-                    return _redirect(query.here(), query)
+                    form = Query(query.path, parse_qsl(request.body.decode("latin-1")))
+                    if (refusal := await views.submit(self.sources, form)) is None:
+                        return _redirect(query.here(), query)
                 view: Callable[[Sources, Query], Awaitable[dict[str, Any] | bytes]] = getattr(views, name)
                 found = await view(self.sources, query)
             if isinstance(found, bytes):
                 download = ("Content-Disposition", 'attachment; filename="value.bin"')
                 return Response(200, found, "application/octet-stream", (download, *_PRIVATE))
-            status = 200
+            status = 400 if refusal else 200
+            found |= {"unconfirmed": any(map(self.sources.is_unconfirmed, section.needs)), **(refusal or {})}
         except (QuorateError, TimeoutError) as error:
             status, heading = _classify(error)
             name, found = (
@@ -247,6 +254,7 @@ class Console:
             "writable": self.sources.writers is not None,
             # On a Consul server, the parameter is an ACL token, which the browser must not store.
             "has_token": bool(query.token) and not self.sources.on_node,
+            "on_node": self.sources.on_node,
             "query": query,
             "here": query.here,
             # Do not refresh the page that reports a failed form, because that would replace the error message.

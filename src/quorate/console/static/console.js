@@ -3,6 +3,7 @@
 
 const REFRESH_MS = 2000;
 const TYPED = "form[role=search], #new-rule";
+const FORMS = "main form:has(textarea, input:not([type=hidden]))";
 const root = document.documentElement;
 const byId = (id) => document.getElementById(id);
 /** @type {(selector: string) => HTMLElement[]} */
@@ -89,26 +90,71 @@ function showLive() {
   byId("live").textContent = byId("live").dataset[byId("live").ariaPressed === "true" && getSelection().isCollapsed ? "live" : "paused"];
 }
 
+// `failure` is the id of the notice to show, or null.
+function showFailure(failure) {
+  for (const id of ["offline", "refused"]) byId(id).hidden = id !== failure;
+}
+
+const request = (url) => fetch(globalThis.withToken?.(url) ?? url, { signal: AbortSignal.timeout(30000) });
+const failureOf = (response) => (response && [401, 403].includes(response.status) ? "refused" : "offline");
+
+// A form with typed text is sent only once the console has accepted a request, because an error page would replace it.
+let cleared = null;
+async function submitIfAccepted(event) {
+  const { target: form, submitter } = event;
+  if (form === cleared || !form.matches(FORMS) || !form.matches("[method=post]")) return;
+  event.preventDefault();
+  const response = await request("/ui/ping").catch(() => null);
+  showFailure(response?.ok ? null : failureOf(response));
+  if (!response?.ok) return;
+  cleared = form;
+  form.requestSubmit(submitter);
+  cleared = null;
+}
+
+// The language switch reloads the page, so the fields wait in sessionStorage. They include an editor's hidden revision,
+// because a save must not overwrite a value that the user has not seen.
+const DRAFT = `draft ${location.href}`;
+const KEPT = "textarea, select, input:not([type=hidden]), [name=revision]";
+const keptFields = () => all(`:is(${FORMS}) :is(${KEPT})`);
+const keyOf = (field) => `${field.form.getAttribute("id")} ${field.name}`;
+const stateOf = (field) => (field.type === "checkbox" ? "checked" : "value");
+
+function saveDraft() {
+  sessionStorage[DRAFT] = JSON.stringify(Object.fromEntries(keptFields().map((field) => [keyOf(field), field[stateOf(field)]])));
+}
+
+function restoreDraft() {
+  const draft = JSON.parse(sessionStorage[DRAFT] ?? "{}");
+  sessionStorage.removeItem(DRAFT);
+  for (const field of keptFields()) {
+    const value = draft[keyOf(field)];
+    if (value === undefined || value === field[stateOf(field)]) continue;
+    field[stateOf(field)] = value;
+    if (field.closest("#choice")) byId("plan")?.remove();
+  }
+}
+
 async function refresh() {
   if (isLive() && byId("view").dataset.url) {
     try {
-      const { url } = byId("view").dataset;
-      const response = await fetch(globalThis.withToken?.(url) ?? url, { signal: AbortSignal.timeout(30000) });
+      const response = await request(byId("view").dataset.url);
       const view = new DOMParser().parseFromString(await response.text(), "text/html").getElementById("view");
       // New records must not push out one that the user is reading.
       const opened = all("details[open]");
       if (view && opened.some(({ id }) => !view.ownerDocument.getElementById(id))) setLive(false);
       if (view && isLive()) Idiomorph.morph(byId("view"), view, { callbacks: keepState });
-      byId("offline").hidden = view !== null;
+      showFailure(view ? null : failureOf(response));
       drawPlots();
     } catch {
-      byId("offline").hidden = false;
+      showFailure("offline");
     }
   }
   setTimeout(refresh, REFRESH_MS);
 }
 
 addEventListener("resize", drawPlots);
+addEventListener("submit", submitIfAccepted);
 // The second click of a double click may hit the next page, where Heal has taken the place of Partition.
 addEventListener("click", (event) => {
   if (event.detail > 1 && event.target instanceof Element && event.target.closest("form button")) event.preventDefault();
@@ -126,6 +172,8 @@ addEventListener("input", ({ target: input }) => {
 });
 addEventListener("DOMContentLoaded", () => {
   document.addEventListener("selectionchange", showLive);
+  restoreDraft();
+  byId("language").addEventListener("click", saveDraft);
   byId("theme").addEventListener("click", drawPlots);
   byId("live").addEventListener("click", () => {
     const live = byId("live").ariaPressed !== "true";
@@ -133,6 +181,7 @@ addEventListener("DOMContentLoaded", () => {
     setLive(live);
   });
   document.querySelector("aside [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
+  document.querySelector("#new-rule .notice")?.scrollIntoView({ block: "center" });
   const [tab] = all(".tabs [aria-current]");
   if (tab) tab.parentElement.scrollLeft = tab.offsetLeft - (innerWidth - tab.offsetWidth) / 2;
   document.fonts.ready.then(drawPlots);

@@ -1,7 +1,8 @@
 """The views: each loads the data of one page, for the template of the same name.
 
 A view takes the ``Sources`` and the ``Query``. It returns the template's variables, or the bytes of a download. It
-raises a ``QuorateError`` to show that error instead. A module's ``summary`` returns its tile of the overview.
+raises a ``QuorateError`` to show that error instead. A module's ``summary`` returns its tile of the overview. Its
+``submit`` handles a POST request, and returns None, or further variables if the page must show a refused form again.
 """
 
 from typing import Any, NamedTuple

@@ -65,24 +65,29 @@ async def supervised[Result](sources: Sources, use: Callable[[ControlClient], Re
     return await asyncio.to_thread(request)
 
 
-async def submit(sources: Sources, form: Query) -> None:
-    """Inject the fault that a button names, or start or stop a writer."""
+async def submit(sources: Sources, form: Query) -> Context | None:
+    """Inject the fault that a button names, or start or stop a writer. Return the variables of a refused rule."""
     if form.text("writer"):
         _control_writer(sources, form)
-        return
+        return None
     fault = form.required("fault")
     if fault not in _FAULTS:
         raise UsageError(
             _("there is no fault {name!r}, expected one of {choices}", name=fault[:40], choices=", ".join(_FAULTS))
         )
     if fault == "add_rule":
-        await supervised(sources, lambda control: control.add_rule(**{name: form.text(name) for name in FIELDS}))
+        try:
+            await supervised(sources, lambda control: control.add_rule(**{name: form.text(name) for name in FIELDS}))
+        except ClusterError as error:
+            # The page may keep refreshing, because that leaves the form and its message alone.
+            return {"typed": form, "rule_error": str(error), "refreshes": True}
     elif fault == "remove_rules":
         id_ = form.required("id")
         await supervised(sources, lambda control: control.remove_rules(id_))
     else:
         command = messages.Heal() if fault == "heal" else messages.MEMBER_FAULTS[fault](form.required("member"))
         await supervised(sources, lambda control: control.send(command))
+    return None
 
 
 def _writer_of(sources: Sources, kind: type[Target]) -> Writer | None:
@@ -196,6 +201,8 @@ async def faults(sources: Sources, query: Query) -> Context:
         "partitioned": any(member.cut or member.lost for member in everyone),
         "selectors": protocols.load(service).selectors if service in SERVICES else (),
         "actions": ACTIONS,
+        "typed": Query("", ()),
+        "rule_error": "",
         "rules": [rule for rule in rules if rule["service"] == service],
         "window": window,
         "lanes": [*lanes, _writer_lane(writer, now, window)] if writer else lanes,

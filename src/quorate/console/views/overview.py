@@ -1,13 +1,16 @@
 """The overview: a tile for each service, the plots of Kafka, and all members."""
 
 import asyncio
+from collections.abc import Collection
 from functools import partial
 from importlib import import_module
 from typing import Final
 
+from quorate.cluster import messages
 from quorate.cluster.control_client import ControlClient
 from quorate.cluster.inspection.errors import AccessDeniedError
 from quorate.cluster.verdict import NOT_SERVING, SERVING
+from quorate.console.history import Recent
 from quorate.console.language import LANGUAGE, _, counted
 from quorate.console.members import MemberRow, MemberTable, probe_members
 from quorate.console.query import Query
@@ -16,6 +19,7 @@ from quorate.console.views import Context, Summary
 from quorate.console.views.faults import supervised
 from quorate.errors import QuorateError
 
+_PARTITIONED: Final = "partitioned"
 _TILES: Final = (
     ("kafka", "kafka", "Kafka", "kafka/topics"),
     ("zookeeper", "zookeeper", "ZooKeeper", "zookeeper"),
@@ -33,26 +37,60 @@ async def overview(sources: Sources, query: Query) -> Context:
     tile_coroutines = [_tile(sources, *rest) for needs, *rest in _TILES if getattr(sources, needs)]
     tables, children, tiles = await asyncio.gather(probes, _children(sources), asyncio.gather(*tile_coroutines))
     tables = [*(tables or ()), *_unprobed(sources, children)]
-    down = {table.name: sum(row.state != SERVING for row in table.members) for table in tables}
-    # Count the Redis servers in the Sentinel tile, because they have no tile of their own.
-    down["sentinel"] = down.get("sentinel", 0) + down.get("redis", 0)
+    partitioned = _partitioned(tables, children)
+    tables = [_with_partition(table, partitioned) for table in tables]
     for tile in tiles:
-        if (count := down.get(tile["icon"])) and tile["summary"].tone == "good":
-            tile["summary"] = tile["summary"]._replace(
-                state=counted(count, "{count} member down", "{count} members down"), tone="warn"
-            )
+        # Count the Redis servers in the Sentinel tile, because they have no tile of their own.
+        names = ("sentinel", "redis") if tile["icon"] == "sentinel" else (tile["icon"],)
+        states = [row.state for table in tables if table.name in names for row in table.members if row.state != SERVING]
+        if states and tile["summary"].tone == "good":
+            if set(states) == {_PARTITIONED}:
+                state = counted(len(states), "{count} member partitioned", "{count} members partitioned")
+            else:
+                state = counted(len(states), "{count} member down", "{count} members down")
+            tile["summary"] = tile["summary"]._replace(state=state, tone="warn")
     rows = [member for table in tables for member in table.members]
     return {
         "tiles": tiles,
         "members": tables,
         "children": children,
+        "partitioned": [children[address].name for address in partitioned],
         "serving": sum(row.state == SERVING for row in rows),
         "total": len(rows),
         "problems": sum(len(table.problems) for table in tables),
         "throughput": sources.plots.points("throughput") if sources.kafka else None,
         "lag": sources.plots.points("lag"),
-        "on_node": sources.on_node,
     }
+
+
+async def submit(sources: Sources, form: Query) -> None:
+    """Heal all partitions, and wait for the members, which would otherwise still report that they have no quorum."""
+
+    def heal(control: ControlClient) -> None:
+        affected = [member.name for member in control.members() if member.pid and (member.cut or member.lost)]
+        control.send(messages.Heal())
+        if affected:
+            control.send(messages.Serve(affected))
+
+    await supervised(sources, heal)
+    sources.recent = Recent()
+
+
+def _partitioned(tables: Collection[MemberTable], children: Context) -> list[str]:
+    """Return the addresses of the running members that the user has cut off, or left without a quorum by a cut."""
+    failing = {row.address for table in tables for row in table.members if row.state != SERVING}
+    return [
+        address
+        for address, child in children.items()
+        if child.pid and not child.paused and (child.cut or (child.lost and address in failing))
+    ]
+
+
+def _with_partition(table: MemberTable, partitioned: Collection[str]) -> MemberTable:
+    """Mark the partitioned members, and drop their advice, because they cannot tell a partition from lost data."""
+    rows = [row._replace(state=_PARTITIONED, role="") if row.address in partitioned else row for row in table.members]
+    problems = {text: members for text, members in table.problems.items() if set(members).difference(partitioned)}
+    return table._replace(members=rows, problems=problems)
 
 
 async def _children(sources: Sources) -> Context:
@@ -83,4 +121,6 @@ async def _tile(sources: Sources, module: str, title: str, path: str) -> Context
     except QuorateError as error:
         state = _("access denied") if isinstance(error, AccessDeniedError) else "unavailable"
         summary = Summary(state, "bad", detail=str(error))
+    if summary.tone == "good" and sources.is_unconfirmed(module):
+        summary = summary._replace(state=_("may be out of date"), tone="warn")
     return {"icon": module, "title": title, "path": path, "summary": summary}

@@ -17,14 +17,21 @@ _SIBLINGS: Final = 12
 """The maximum number of children that the tree shows under each ancestor."""
 
 
+async def _synced(sources: Sources) -> ZooKeeperClient:
+    """Return the client after a sync, because a member that is cut off serves old data until it notices."""
+    client = require(sources.zookeeper)
+    await client.sync()
+    return client
+
+
 async def summary(sources: Sources) -> Summary:
-    root = await require(sources.zookeeper).stat("/")
+    root = await (await _synced(sources)).stat("/")
     count = root.num_children if root else 0
     return Summary(*health(0, ""), count, counted(count, "znode", "znodes"), _("below the root"))
 
 
 async def znode(sources: Sources, query: Query) -> Context | bytes:
-    client, path = require(sources.zookeeper), query.text("path") or "/"
+    client, path = await _synced(sources), query.text("path") or "/"
     if query.text("download"):
         return (await client.get(path)).data
     context: Context = {"path": path, "znode": None, "acl": None, "denied": ""}

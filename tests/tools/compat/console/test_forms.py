@@ -16,7 +16,7 @@ from tests.support.browser import CHROMIUM, Page
 from tests.support.commands import Commands
 from tests.support.console import FIRST_MS, Ui, console_of, get, page_of, shown, submit
 from tests.support.limits import TIMEOUT_S
-from tests.support.processes import wait_until
+from tests.support.processes import free_ports, wait_until
 from tests.support.up import Up
 
 from quorate.clients.kv.records import put
@@ -440,6 +440,44 @@ def test_choosing_another_format_warns_that_it_changes_the_value(user: Session) 
     assert "was not converted" not in user.page.run("document.body.innerText")
     user.page.run("byId('form').value_format.value = 'text'")
     user.sees("was not converted")
+
+
+@pytest.mark.slow
+def test_the_language_switch_keeps_the_text_and_the_version_that_was_seen(user: Session) -> None:
+    user.replace("kv", "translated", b"seen")
+    user.open("kv/edit", name="translated")
+    user.page.run("byId('value').value = 'typed'")
+    user.replace("kv", "translated", b"not seen")
+    for title in ("保存", "Save"):
+        user.page.follow("#language")
+        assert user.page.run("[byId('value').value, byId('form').querySelector('button').innerText]") == [
+            "typed",
+            title,
+        ]
+    user.send()
+    user.sees("Overwrite the current value")
+    assert user.read("kv", "translated") == b"not seen"
+
+
+@pytest.mark.slow
+def test_a_save_after_a_restart_keeps_the_text_and_names_the_reason(user: Session) -> None:
+    page, start = user.page, partial(Ui, "--kv", user.at["kv"], "--write", port=free_ports(1)[0])
+    save = "byId('form').querySelector('button').click()"
+    user.replace("kv", "restarted", b"old")
+    with start() as ui:
+        page.open(page_of(ui.printed, url("kv/edit", name="restarted")))
+    page.run(f"byId('value').value = 'typed'; {save}")
+    user.sees("The console does not respond")
+    with start() as ui:
+        page.run(save)
+        user.sees("The token is no longer valid")
+        assert page.run("byId('offline').hidden")
+        with page.another_tab(ui.printed):
+            page.until(f"{ui.printed!r}.endsWith(localStorage.token)")
+        user.send()
+        assert user.read("kv", "restarted") == b"typed"
+    with start():
+        user.sees("The token is no longer valid")
 
 
 def test_an_edit_keeps_the_lease_the_flags_and_the_lock(user: Session) -> None:

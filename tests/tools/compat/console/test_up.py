@@ -13,13 +13,27 @@ import httpx
 import psutil
 import pytest
 from tests.support.browser import CHROMIUM, Page
-from tests.support.console import DOCUMENT, HUGE, LONG_TOPIC, ORDERS, PAGES, Ui, console_of, fill, get, page_of, shown
+from tests.support.console import (
+    DOCUMENT,
+    HUGE,
+    LONG_TOPIC,
+    MARKUP,
+    ORDERS,
+    PAGES,
+    Ui,
+    console_of,
+    fill,
+    get,
+    page_of,
+    shown,
+)
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
 from quorate.clients.kv.aio import Client
 from quorate.clients.kv.records import put
+from quorate.clients.registry.aio import Client as RegistryClient
 from quorate.cluster.inspection.kafka import KafkaClient, NewRecord
 from quorate.console.query import url
 from quorate.transactions.gtid import new
@@ -135,6 +149,23 @@ def test_every_service_shows_role_epoch_and_lag(cluster: Running, page: Page) ->
     assert page.run("byId('members').innerText").lower().count("role\tepoch\tlag (") == 6
     page.until("byId('tile-consul').innerText.includes('1 critical')")
     page.until("document.querySelectorAll('.plot canvas').length == 2")
+
+
+def test_a_phone_shows_instance_ids_and_ports_in_full(cluster: Running, page: Page) -> None:
+    async def define() -> None:
+        async with RegistryClient(cluster.endpoints["consul"], timeout=TIMEOUT_S) as registry:
+            await registry.define("payment-service-of-the-shop", port=48080, address="10.0.0.4")
+
+    asyncio.run(define())
+    page.resize(PHONE)
+    try:
+        for name, text in (("eureka", "shop-48080"), ("masters", cluster.endpoints["redis"][0])):
+            page.open(page_of(cluster.console, PAGES[name]))
+            page.until(f"byId('view').innerText.includes({text!r})")
+            clipped = "one => one.scrollWidth > one.clientWidth || one.scrollHeight > one.clientHeight"
+            assert not page.run(f"all('.scroll, .clamp').some({clipped})"), name
+    finally:
+        page.resize(DESKTOP)
 
 
 def orders(html: str) -> list[int]:
@@ -332,6 +363,20 @@ def test_rules_from_the_form_and_from_http(cluster: Running, page: Page) -> None
         assert http.post(api, json=rule).status_code == 201
         assert http.get(key).status_code == 503
         assert [removed["fired"] for removed in http.delete(api).json()] == [1]
+    assert not page.errors
+
+
+@pytest.mark.slow
+def test_a_wrong_rule_stays_in_its_form_with_the_reason(cluster: Running, page: Page) -> None:
+    page.open(page_of(cluster.console, url("faults", service="consul")))
+    fields = {"action": "error", "operation": "GET", "key": MARKUP, "error": "200", "after_commit": "true"}
+    page.run(f"Object.entries({fields}).forEach(([name, value]) => byId('new-rule').elements[name].value = value)")
+    page.follow("[value=add_rule]")
+    page.run("byId('view').append(Object.assign(document.createElement('hr'), {id: 'stale'}))")
+    page.until("!byId('stale')")
+    assert re.search("(?s)The rule was not added.*200", page.run("byId('new-rule').innerText"))
+    assert page.run("byId('new-rule').querySelector('.notice').getBoundingClientRect().bottom <= innerHeight")
+    assert page.run("Object.fromEntries(new FormData(byId('new-rule')))").items() >= fields.items()
     assert not page.errors
 
 

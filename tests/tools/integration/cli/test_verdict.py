@@ -50,7 +50,7 @@ def test_a_cut_off_leader_is_red_everywhere(name: str, metrics: str, capsys: pyt
         if name == "kafka":
             with Ui("--data-dir", cluster.data_dir) as ui:
                 wait_until(lambda: "2 of 3 members serving" in get(ui.url).text, TIMEOUT_S, "the console knows")
-                assert f'role="alert">{leader.address}: ' in get(ui.url).text
+                assert f"Partitioned by an injected fault: {leader.name}" in get(ui.url).text
         service.heal()
         assert serving(capsys, *WAIT, *service.addresses) == (0, [True] * 3)
 
