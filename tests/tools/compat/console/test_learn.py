@@ -1,9 +1,12 @@
 """The demos' pages in a real browser: in the console, and as single files."""
 
 import os
+import re
 import subprocess
 import sys
+import sysconfig
 import tempfile
+import venv
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -169,6 +172,23 @@ def test_the_console_runs_a_demo_to_its_end(page: Page) -> None:
         click(page, "#run")
         page.until("!document.querySelector('#run').disabled")
         assert text_of(page, "#verdict") == "All checks passed"
+
+
+@pytest.mark.slow
+def test_a_demo_names_the_package_that_it_lacks_and_offers_the_recording(page: Page, tmp_path: Path) -> None:
+    venv.create(tmp_path, symlinks=True)
+    packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(tmp_path)}))
+    for installed in Path(sysconfig.get_path("purelib")).iterdir():
+        if not installed.name.startswith("kazoo"):
+            (packages / installed.name).symlink_to(installed)
+    with Ui("--kv", f"127.0.0.1:{free_ports(1)[0]}", "--write", python=str(tmp_path / "bin/python")) as ui:
+        page.open(page_of(ui.printed, url("learn/demo", name="zab")))
+        click(page, "#run")
+        page.until("!document.querySelector('#failure').hidden")
+        assert re.search("kazoo.*install", text_of(page, "#failure"))
+        assert "Traceback" not in text_of(page, "#failure")
+        click(page, "#replay:not([hidden])")
+        assert text_of(page, "#verdict").startswith("Recorded run")
 
 
 def is_alive(process: psutil.Process) -> bool:

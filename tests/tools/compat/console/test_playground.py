@@ -117,6 +117,8 @@ def test_clicks_solve_each_challenge_in_the_console(page: Page, ui: Ui, name: st
     try:
         visit(page, ui, name)
         solve_by_clicks(page, name, language)
+        for card, caption in PLAYGROUNDS[name]["captions"].items():
+            assert caption[language] in page.run(f"document.querySelector(`.node[data-name={card!r}] b`).textContent")
     finally:
         page.run("document.cookie = 'quorate-language=en; path=/'")
 
