@@ -110,7 +110,7 @@ def statement_of(service: str, operation: str = "GET") -> Operation:
 
 @contextmanager
 def blocked(
-    project: Path, command: list[str], connections: int = 1, service: str = "redis"
+    project: Path, command: list[str], connections: int = 1, service: str = "redis", operation: str = "GET"
 ) -> Iterator[CallSite | None]:
     """Start a program, wait for its first requests, and yield the call site of the one without the word "other"."""
     with socket.create_server(("127.0.0.1", 0)) as server, ExitStack() as stack:
@@ -118,7 +118,7 @@ def blocked(
         locator = stack.enter_context(running(project, [*command, str(port)]))
         clients = [stack.enter_context(server.accept()[0]) for _ in range(connections)]
         [sender] = [client for client in clients if b"other" not in client.recv(1024)]
-        yield locator.locate(statement_of(service), Ports(sender.getpeername()[1], port))
+        yield locator.locate(statement_of(service, operation), Ports(sender.getpeername()[1], port))
 
 
 @pytest.mark.parametrize(
@@ -308,6 +308,17 @@ connect()
     (tmp_path / "app.py").write_text(program)
     with blocked(tmp_path, [sys.executable, "app.py"], service="zookeeper") as site:
         assert site is None
+
+
+@pytest.mark.parametrize(("operation", "lines"), [("Produce", None), ("OffsetCommit", [3])])
+def test_a_consumer_is_not_the_sender_of_a_record(tmp_path: Path, operation: str, lines: list[int] | None) -> None:
+    program = """import sys, kafka
+settings = {"bootstrap_servers": f"127.0.0.1:{sys.argv[1]}", "group_id": "shop"}
+kafka.KafkaConsumer("sales", **settings).poll(600_000)
+"""
+    (tmp_path / "app.py").write_text(program)
+    with blocked(tmp_path, [sys.executable, "app.py"], service="kafka", operation=operation) as site:
+        assert (site and [frame.line for frame in site.frames]) == lines
 
 
 def test_a_package_that_waits_for_the_drivers_own_thread_is_shown_but_is_no_evidence(tmp_path: Path) -> None:

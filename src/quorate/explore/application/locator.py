@@ -31,6 +31,10 @@ _CALLS_INTO_C: Final = {
     "kafka": re.compile(r"\.(?:flush|commit|commit_transaction)\("),
 }
 """Drivers such as psycopg2 and confluent-kafka have no Python frames, so only the calling line shows their use."""
+_AWAITS_RECORD: Final = re.compile(r"\.send\w*\(.*\)\.(?:get|join)\(")
+"""Matches a line that waits for the future of a Kafka record. On the JVM, that thread has left the driver."""
+_OTHER_KAFKA_CLIENT: Final = {"Produce": "consumer", "OffsetCommit": "producer"}
+"""The package of a Kafka driver that cannot have sent a request."""
 _CPU_TIME_MAX: Final = 0.03
 """The CPU seconds after which an app that is still running counts as busy with other work, such as a JIT compiler's."""
 _WAIT_MAX: Final = 1.0
@@ -75,7 +79,7 @@ class Locator:
         is_certain = bool(candidates)
         if not is_certain:
             possible = [stack for stack in stacks if not _is_other_client(waits.get(stack.thread), ports)]
-            candidates = [stack for stack in possible if self._is_in_driver(stack, service) and self._has_moved(stack)]
+            candidates = [stack for stack in possible if self._may_send(stack, operation) and self._has_moved(stack)]
         self._previous = stacks
         self._senders |= {stack.thread: operation for stack in candidates}
         sites = {self._sources.call_site(stack) for stack in candidates}
@@ -113,6 +117,17 @@ class Locator:
         """Return whether a thread has done anything since the previous statement. A loop returns to the same stack."""
         latest = self._senders.get(stack.thread)
         return stack not in self._previous or (latest is not None and latest.has_ended)
+
+    def _may_send(self, stack: Stack, operation: Operation) -> bool:
+        service, name = operation.point.service, operation.point.operation
+        if service == "kafka" and name in _OTHER_KAFKA_CLIENT:
+            other = re.compile(rf"(?:{DRIVERS[service]})(?:\.clients)?\.{_OTHER_KAFKA_CLIENT[name]}\b")
+            if any(other.match(frame.module) for frame in stack.frames):
+                return False
+            frames = self._sources.call_site(stack).frames
+            if name == "Produce" and frames and _AWAITS_RECORD.search(frames[0].code):
+                return True
+        return self._is_in_driver(stack, service)
 
     def _is_in_driver(self, stack: Stack, service: str) -> bool:
         if service not in DRIVERS or not stack.frames:
