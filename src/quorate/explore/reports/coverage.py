@@ -193,7 +193,8 @@ def _timer_limits(runner: Runner, profile: Profile, workloads: Sequence[Workload
         )
     if not (scenario.later and scenario.races and runner.deployment.application.clocks):
         yield tr(
-            "A lease that ends while its holder is paused. That needs races, and clocks that move without a restart."
+            "A lease that ends while its holder is paused. That needs clocks that move without a restart, and neither "
+            "races = false nor later = false."
         )
     yield tr("Lagging replicas and late webhooks, except for those in replicas and unordered.")
     yield tr("Several faults in one run, races of three requests, and races for the memory of one process.")
