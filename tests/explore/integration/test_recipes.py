@@ -33,7 +33,7 @@ LIKE_CORPUS = ("sql_check_then_act", "sql_stale_row_saved", "sql_two_schedulers"
 """The bugs that only ``make soak`` searches, because ``test_corpus`` replays one of the same kind."""
 NO_RACES = "races = false\n"
 SCENARIOS = sorted(RECIPES.glob("*.toml"))
-SPRING = ("spring/explore", "spring/idempotency", "spring/schedulers", "spring_failover/kafka", "spring_failover/redis")
+SPRING = [f"{path.parent.name}/{path.stem}" for path in sorted(RECIPES.glob("spring*/*.toml"))]
 
 pytestmark = pytest.mark.timeout(1200)
 

@@ -1,22 +1,21 @@
-package failover;
+package assumptions;
 
-import static failover.Failover.FIXED;
+import static assumptions.Assumptions.FIXED;
+import static assumptions.Assumptions.require;
 
 import org.redisson.Redisson;
 import org.redisson.api.RLock;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 import org.springframework.context.annotation.Profile;
-import org.springframework.dao.DataAccessException;
-import org.springframework.http.HttpStatus;
 import org.springframework.jdbc.core.JdbcTemplate;
-import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.PostMapping;
-import org.springframework.web.bind.annotation.ResponseStatus;
 import org.springframework.web.bind.annotation.RestController;
-import org.springframework.web.server.ResponseStatusException;
 
-/** A failover loses a Redisson lock, so two requests hold it. With the fix, the database refuses the later write. */
+/**
+ * A failover or a long pause ends a Redisson lock, so two requests hold it. With the fix, the database refuses the
+ * later write.
+ */
 @RestController
 @Profile("redis")
 class LostLock {
@@ -46,18 +45,5 @@ class LostLock {
             lock.unlockAsync().toCompletableFuture().exceptionally(lost -> null).join();
         }
         return "sold";
-    }
-
-    /** Spring Boot 3 needs this handler, or a request whose database connection closes gets an empty status 200. */
-    @ExceptionHandler(DataAccessException.class)
-    @ResponseStatus(HttpStatus.INTERNAL_SERVER_ERROR)
-    String databaseError() {
-        return "database error";
-    }
-
-    private static void require(boolean condition) {
-        if (!condition) {
-            throw new ResponseStatusException(HttpStatus.CONFLICT);
-        }
     }
 }

@@ -1,6 +1,6 @@
-package failover;
+package assumptions;
 
-import static failover.Failover.FIXED;
+import static assumptions.Assumptions.FIXED;
 
 import java.util.Map;
 import org.springframework.context.annotation.Profile;

@@ -7,7 +7,7 @@
     <relativePath/>
   </parent>
   <groupId>example</groupId>
-  <artifactId>failover</artifactId>
+  <artifactId>assumptions</artifactId>
   <version>1</version>
   <properties>
     <java.version>25</java.version>
@@ -38,7 +38,7 @@
   </dependencies>
 
   <build>
-    <finalName>failover</finalName>
+    <finalName>assumptions</finalName>
     <plugins>
       <plugin>
         <groupId>org.springframework.boot</groupId>
