@@ -204,7 +204,9 @@ class Kafka(World):
         acks: The ``acks`` with which each record was sent.
         results: What the producer knows of each record.
         lost: The acknowledged records that a serving leader of the newest epoch has lacked.
+        committed_alone: The records with acks=all that a leader has committed while it was alone in the ISR.
         truncated_own: Whether a broker has removed a record that it had appended as the leader.
+        elected_uncleanly: Whether the reader has held an unclean election.
     """
 
     names = ("producer", "kafka/1", "kafka/2", "kafka/3", "controller")
@@ -216,7 +218,8 @@ class Kafka(World):
         self.acks: dict[str, int] = {}
         self.results: dict[str, EntryState] = {}
         self.lost: set[str] = set()
-        self.truncated_own = False
+        self.committed_alone: set[str] = set()
+        self.truncated_own = self.elected_uncleanly = False
         self._acks = _ACKS_ALL
         self._origins: dict[str, int] = {}
         self._settings = ReplicationSettings()
@@ -274,6 +277,7 @@ class Kafka(World):
 
     def _elect_uncleanly(self) -> Rule:
         self._step("fault", phrase("Unclean election"), CONTROLLER)
+        self.elected_uncleanly = True
         self._controller.elect_uncleanly()
         return ELECT_UNCLEANLY
 
@@ -335,6 +339,8 @@ class Kafka(World):
         for name, end in list(broker.waiting.items()):
             if (error := broker.core.outcome(end)) is not None:
                 del broker.waiting[name]
+                if self._controller.partition.isr == (node,):
+                    self.committed_alone.add(name)
                 self._respond(node, name, error)
         return bool(proposals)
 
@@ -520,7 +526,7 @@ class Kafka(World):
         self.lost |= missing
         if not missing:
             return None
-        text = "Record {name} was acknowledged with {acks}, but the leader lacks it."
+        text = "Record {name} was acknowledged with {acks}, but a leader lacked it afterwards."
         return phrase(text, name=min(missing), acks=_acks_text(self.acks[min(missing)]))
 
     # ---- The page

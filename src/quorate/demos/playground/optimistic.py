@@ -222,8 +222,8 @@ class OptimisticLocking(World):
     def _check(self) -> Text | None:
         if self._row == self._expected:
             return None
-        text = "An update is lost. The row should have stock {stock} and sold {sold}."
-        return phrase(text, **self._expected._asdict())
+        text = "An update was lost. Version {version} of the row should have had stock {stock} and sold {sold}."
+        return phrase(text, version=self._version, **self._expected._asdict())
 
     # ---- The page
 

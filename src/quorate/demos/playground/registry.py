@@ -115,9 +115,10 @@ class _Ensemble(Zab):
 
 
 class _Answer(NamedTuple):
-    site: int
     instances: set[int] | None
     """None is a refusal."""
+    is_stale: bool
+    """Whether the site's Eureka server had missed a registration or a cancellation in the other site."""
 
 
 class Registry(World):
@@ -168,11 +169,16 @@ class Registry(World):
 
     @property
     def is_refused_and_stale(self) -> bool:
-        """Whether the caller has got a refusal from ZooKeeper, and a wrong list from Eureka, in the same site."""
+        """Whether the last lookup has got a refusal from ZooKeeper, and a stale list from Eureka."""
         match self.answers:
-            case {"ZooKeeper": _Answer(site, None), "Eureka": _Answer(other, listed)} if site == other:
-                return listed == self._listed(EUREKAS[site - 1]) != self.running
+            case {"ZooKeeper": _Answer(instances=None), "Eureka": _Answer(is_stale=True)}:
+                return True
         return False
+
+    @property
+    def missed_cancellations(self) -> set[int]:
+        """The instances that only the Eureka server of the other site still lists."""
+        return {node for node in INSTANCES if self._sites_listing(node) == {3 - _SITES[node]}}
 
     @property
     def unlisted(self) -> set[int]:
@@ -183,12 +189,15 @@ class Registry(World):
     def preserved(self) -> set[int]:
         """The instances that Eureka lists, although they stopped so long ago that it would have evicted them."""
         limit = 2 * LEASE_DURATION + EVICTION_INTERVAL
-        listed = set().union(*(self._listed(node) or () for node in EUREKAS))
-        return {node for node in listed & self.down if self._now - self._stopped_at[node] >= limit}
+        return {node for node in self.down if self._sites_listing(node) and self._now - self._stopped_at[node] >= limit}
 
-    def agrees(self, servers: tuple[int, ...]) -> bool:
+    def _agrees(self, servers: tuple[int, ...]) -> bool:
         """Return whether those of these servers that respond give the same list."""
         return len({frozenset(listed) for listed in map(self._listed, servers) if listed is not None}) == 1
+
+    def _sites_listing(self, instance: int) -> set[int]:
+        """Return the sites whose Eureka server lists an instance."""
+        return {_SITES[server] for server in EUREKAS if instance in (self._listed(server) or ())}
 
     def _listed(self, node: int) -> set[int] | None:
         """Return the instances that a server lists, or None if it refuses."""
@@ -318,8 +327,9 @@ class Registry(World):
     def _look_up(self, site: int) -> Rule:
         self._step("event", phrase("Asks both registries in site {site} for the instances", site=site), CLIENT)
         self.answers.clear()
+        is_stale = any(len(self._sites_listing(node)) == 1 for node in INSTANCES if _SITES[node] != site)
         for node in (site, EUREKAS[site - 1]):
-            answer = _Answer(site, self._listed(node))
+            answer = _Answer(self._listed(node), is_stale)
             self._send(
                 Message(node, CLIENT, phrase("Instances: {listed}", listed=self._text(answer.instances)), answer)
             )
@@ -330,7 +340,7 @@ class Registry(World):
         self.answers["Eureka" if message.sender in EUREKAS else "ZooKeeper"] = message.body
 
     def _check(self) -> Text | None:
-        found = {name for name, servers in (("ZooKeeper", MEMBERS), ("Eureka", EUREKAS)) if not self.agrees(servers)}
+        found = {name for name, servers in (("ZooKeeper", MEMBERS), ("Eureka", EUREKAS)) if not self._agrees(servers)}
         self.disagreeing |= found
         return phrase("Two servers of {registry} have given different lists.", registry=min(found)) if found else None
 

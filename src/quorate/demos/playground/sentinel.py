@@ -120,6 +120,7 @@ class Sentinel(World):
         results: Whether each write that has a response was acknowledged.
         missing: The writes that the master with the highest epoch has lacked after their response.
         leaders: The sentinels that were elected in each epoch.
+        lacked_majority: Whether a sentinel has reached its quorum while it reached no other sentinel.
     """
 
     names = ("client", "redis/1", "redis/2", "redis/3", "sentinel/1", "sentinel/2", "sentinel/3")
@@ -133,6 +134,7 @@ class Sentinel(World):
         self.results: dict[str, bool] = {}
         self.missing: set[str] = set()
         self.leaders: dict[int, set[int]] = {}
+        self.lacked_majority = False
         self._wait = 0
         self._events: list[str] = []
         self._quiet = 0
@@ -158,15 +160,6 @@ class Sentinel(World):
     @property
     def lost(self) -> set[str]:
         return {name for name in self.missing if self.results[name]}
-
-    @property
-    def lacks_majority(self) -> bool:
-        """Whether a sentinel has its quorum, but reaches no other sentinel."""
-        return any(
-            self._view(node).flags & O_DOWN and not any(self.reaches(node, each) for each in SENTINELS if each != node)
-            for node in SENTINELS
-            if node not in self.down
-        )
 
     def _view(self, node: int) -> Master:
         return self._monitors[node].masters[_NAME]
@@ -338,6 +331,8 @@ class Sentinel(World):
         self._events.append(f"{event} {text}")
         if event == "+elected-leader":
             self.leaders.setdefault(self._view(node).failover_epoch, set()).add(node)
+        elif event == "+odown":
+            self.lacked_majority |= not any(self.reaches(node, each) for each in SENTINELS if each != node)
 
     def _settle(self) -> Rule | None:
         """Let the sentinels react, and return the rule of the most important thing that they have done."""
@@ -453,7 +448,9 @@ class Sentinel(World):
             self.missing |= set(self.results).difference(self._redis[master].data)
         if not self.lost:
             return None
-        return phrase("Write {name} was acknowledged, but the sentinels' master lacks it.", name=min(self.lost))
+        return phrase(
+            "Write {name} was acknowledged, but the sentinels' master lacked it afterwards.", name=min(self.lost)
+        )
 
     # ---- The page
 

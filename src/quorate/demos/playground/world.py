@@ -62,7 +62,8 @@ class World(ABC):
         rule: The rule that the last move has applied, or None if it was only a fault.
         flight: The messages in flight, the oldest first.
         sent: The messages that the last move has sent, including those that a cut or a crash has swallowed.
-        violation: How the guarantee was first violated, or None.
+        violation: How the guarantee was first violated, or None. The page keeps it, so it is in the past tense.
+        has_erased: Whether a disk has been erased.
     """
 
     names: ClassVar[tuple[str, ...]]
@@ -79,6 +80,7 @@ class World(ABC):
         self.flight: list[Message] = []
         self.sent: list[Message] = []
         self.violation: Text | None = None
+        self.has_erased = False
         self.down: set[int] = set()
         self.cuts: set[tuple[int, ...]] = set()
         self.clocks = [0] * len(self.names)
@@ -289,4 +291,5 @@ class World(ABC):
 
     def _on_erase(self, node: int) -> None:
         self._step("fault", phrase("Its disk is erased"), node)
+        self.has_erased = True
         self._erase(node)

@@ -41,12 +41,8 @@ HARMFUL = {
 """The challenges whose solution violates the guarantee."""
 
 
-def has_erased(played: list[Move]) -> bool:
-    return any(move.verb is Verb.ERASE for move in played)
-
-
 def check_log(world: World, played: list[Move]) -> None:
-    assert not world.violation or has_erased(played), world.violation
+    assert not world.violation or world.has_erased, world.violation
 
 
 def check_optimistic(world: optimistic.OptimisticLocking, played: list[Move]) -> None:
@@ -56,14 +52,13 @@ def check_optimistic(world: optimistic.OptimisticLocking, played: list[Move]) ->
 
 def check_kafka(world: kafka.Kafka, played: list[Move]) -> None:
     """With acks=all, only an unclean election or an erased disk loses a record."""
-    is_unclean = Move(Verb.ACT, (kafka.CONTROLLER, 1)) in played
-    assert not world.lost & world.acknowledged(-1) or is_unclean or has_erased(played), world.violation
+    assert not world.lost & world.acknowledged(-1) or world.elected_uncleanly or world.has_erased, world.violation
 
 
 def check_sentinel(world: sentinel.Sentinel, played: list[Move]) -> None:
     """Only a failover loses a write, and never one that all replicas have confirmed. An epoch has one leader."""
     assert all(len(leaders) == 1 for leaders in world.leaders.values())
-    if world.lost and not has_erased(played):
+    if world.lost and not world.has_erased:
         assert world.leaders
         assert max(world.waits[name] for name in world.lost) < 2
 
@@ -96,7 +91,7 @@ def play_at_random(name: str, seed: int) -> set[Rule | None]:
             world.play(played[-1])
             CHECKS.get(name, check_log)(world, played)
             applied.add(world.rule)
-        if not has_erased(played):
+        if not world.has_erased:
             recover(world)
             CHECKS.get(name, check_log)(world, played)
     except Exception as error:
@@ -164,16 +159,31 @@ def test_a_solution_solves_its_challenge(name: str, number: int) -> None:
         ("2pc", 3, "w1 run k2 e2", False),
         ("optimistic", 0, "a10 deliver a20 deliver", False),
         ("optimistic", 2, "a02 a10 d10 d01 a20 d20 d02 d20 d02 a21 d20 d02 d20 d02 deliver", False),
+        ("optimistic", 1, "a00 a10 a20 deliver a02 a10 a20 deliver", False),
+        ("kafka", 1, "a00 k2 k3 w1 run k1 r2 run a41 run", False),
+        ("kafka", 1, "a00 w1 run k1 k2 k3 e1 e2 e3 r1 r2 r3 run", False),
         ("kafka", 2, "w1 k1 t4 deliver r1 run", True),
+        ("kafka", 2, "a00 w1 d10 k1 t4 deliver r1 run", True),
+        ("kafka", 3, "k2 k3 w1 run k1 e1 r1 run", True),
+        ("kafka", 3, "a40 w1 run k1 k2 k3 e1 e2 e3 r1 r2 r3 run", False),
         ("kafka", 3, "k2 k3 w1 run k1 r2 run a41 run", True),
         ("kafka", 3, "k2 k3 w1 run k1 r2 run r1 run", False),
         ("kafka", 3, "a40 k2 k3 w1 run k1 r2 run a41 run", False),
+        ("sentinel", 1, "k1 run w2 run k2 e2 r2", False),
         ("sentinel", 2, "p12 p13 w1 run", False),
+        ("sentinel", 2, "a01 w1 t1 d10 k1 e1 r1", False),
+        ("sentinel", 3, "k1 t5 t6 k4 k5", False),
         ("sentinel", 3, "p13 p23 t6 run", False),
         ("registry", 0, "p12 a01 deliver", False),
+        ("registry", 0, "p12 a01 deliver a70", False),
+        ("registry", 0, "p12 k6 a01 deliver", False),
+        ("registry", 0, "p12 a60 a01 deliver", False),
+        ("registry", 0, "a70 p12 r7 a01 deliver", True),
         ("registry", 2, "a70 a00 a00 a00 a00", False),
         ("registry", 3, "p12 a70 h12", False),
         ("registry", 3, "a70 p12 r7 a00 h12", False),
+        ("registry", 3, "a70 p12 r7 k7 a00 a00 h12", False),
+        ("registry", 3, "p12 a60 a00 h12", True),
     ],
 )
 def test_a_hint_solves_its_challenge_but_a_short_cut_does_not(
@@ -229,6 +239,20 @@ def test_a_loss_is_seen_although_erased_members_count_their_ballots_anew(name: s
     session.expand(world, script)
     assert world.violation
     assert "a leader that lacked the acknowledged write A" in world.violation["en"]
+
+
+@pytest.mark.parametrize(
+    ("name", "script", "text"),
+    [
+        ("optimistic", "a10 a20 deliver a10 deliver", "Version 3 of the row should have had stock 8 and sold 2"),
+        ("kafka", "a00 w1 d10 k1 t4 deliver k2 k3 run r1 run a41 run", "a leader lacked it afterwards"),
+    ],
+    ids=["the row has changed again", "the record has returned"],
+)
+def test_the_text_of_a_violation_stays_true_after_further_moves(name: str, script: str, text: str) -> None:
+    world = PLAYGROUNDS[name].world()
+    session.expand(world, script)
+    assert text in world.violation["en"]
 
 
 @pytest.mark.parametrize("rule", RARE)

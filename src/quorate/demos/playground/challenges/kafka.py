@@ -25,12 +25,14 @@ PLAYGROUND: Final = Playground(
         ),
         Challenge(
             title="Lose it with acks=1",
-            task="Lose a record that was acknowledged with acks=1.",
+            task="Lose a record that was acknowledged with acks=1, without an unclean election or an erased disk.",
             hint="Set acks=1, send a write, and deliver the response. Crash the leader before a follower fetches, and "
             "fire the controller's timeout.",
-            insight="The followers were in the ISR, so the election was clean. But the ISR promises only the records "
-            "below the high watermark, and acks=1 does not wait for that.",
-            is_solved=lambda world: world.lost & world.acknowledged(1),
+            insight="The election was clean. But a clean election keeps only the records below the high watermark "
+            "safe, and acks=1 does not wait for that.",
+            is_solved=lambda world: (
+                world.lost & world.acknowledged(1) and not (world.elected_uncleanly or world.has_erased)
+            ),
             start="",
             solution="a00 w1 d10 k1 t4 deliver",
         ),
@@ -40,20 +42,21 @@ PLAYGROUND: Final = Playground(
             hint="Send a write, and crash the leader. Fire the controller's timeout, and deliver the metadata. Restart "
             "the old leader, and press Run.",
             insight="Its Fetch named the leader epoch of its last record, and the new leader knew where that epoch had "
-            "ended. The record was never acknowledged, so the guarantee holds.",
-            is_solved=lambda world: world.truncated_own and not world.violation,
+            "ended. Any record above the high watermark can disappear in this way, so acks=all does not acknowledge it "
+            "yet.",
+            is_solved=lambda world: world.truncated_own,
             start="",
             solution="w1 k1 t4 deliver r1 deliver a10 deliver",
         ),
         Challenge(
             title="Lose it with acks=all",
-            task="Lose a record that was acknowledged with acks=all.",
+            task="Lose a record that was acknowledged with acks=all while the leader was alone in the ISR.",
             hint="Crash both followers, send a write, and press Run. Then crash the leader, restart a follower, and "
             "press Run. Hold an unclean election, and press Run again.",
             insight="acks=all waits only for the in-sync replicas, which may be the leader alone. An unclean "
             "election or an erased disk then gives the lead to a replica without the record. So set "
             "min.insync.replicas=2, and leave unclean elections off.",
-            is_solved=lambda world: world.lost & world.acknowledged(-1),
+            is_solved=lambda world: world.lost & world.committed_alone,
             start="",
             solution="k2 k3 w1 run k1 r2 run a41 deliver t2",
         ),

@@ -13,7 +13,7 @@ PLAYGROUND: Final = Playground(
     challenges=(
         Challenge(
             title="Lose an update",
-            task="Sell two apples, but let the row count only one. The writes compare nothing.",
+            task="Make two updates, but let the row count only one. The writes compare nothing.",
             hint="Let both clients sell, and deliver both reads before either write.",
             insight="Both clients computed their row from the same copy, so the second write replaced the first. "
             "Neither got an error.",
@@ -25,9 +25,9 @@ PLAYGROUND: Final = Playground(
             title="Make a client retry",
             task="The writes now compare the version. Make an update succeed after a conflict.",
             hint="Let both clients sell, and deliver both reads before either write. Then deliver the rest.",
-            insight="The second write named an old version, so the store refused it. Its client read the row again, "
-            "and both sales count.",
-            is_solved=lambda world: world.retried,
+            insight="The second write came from a stale copy, so the store refused it. Its client read the row again, "
+            "and both updates count.",
+            is_solved=lambda world: world.retried and not world.violation,
             start="a02",
             solution="a10 a20 deliver",
         ),
@@ -35,18 +35,18 @@ PLAYGROUND: Final = Playground(
             title="A, B, A",
             task="The writes now compare the stock. Lose an update nevertheless.",
             hint="Let client/1 read, and leave its write in flight. Let client/2 sell one and restock one.",
-            insight="The stock went from 10 to 9 and back to 10, so the comparison missed both changes, and a sale was "
-            "lost. A version never returns to an earlier value.",
+            insight="The stock changed and returned to its old value, so the comparison missed the changes, and a sale "
+            "was lost. A version never returns to an earlier value.",
             is_solved=lambda world: Condition.VALUE in world.harmful,
             start="a01",
             solution="a10 d10 d01 a20 d20 d02 d20 d02 a21 d20 d02 d20 d02 d10",
         ),
         Challenge(
             title="Lose a response",
-            task="Give a client an error for a sale that has taken effect.",
+            task="Give a client an error for an update that has taken effect.",
             hint="Deliver the write, and drop the response.",
-            insight="A version does not help here: a new attempt would read the new version, and sell a second apple. "
-            "To repeat a request safely, store its id in the same write.",
+            insight="A version does not help here: a new attempt would read the new version, and apply the change "
+            "twice. To repeat a request safely, store its id in the same write.",
             is_solved=lambda world: world.applied_unknowingly,
             start="a02",
             solution="a10 d10 d01 d10 x01",

@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorate.demos.playground.challenges import Challenge, Playground
-from quorate.demos.playground.registry import EUREKAS, Registry
+from quorate.demos.playground.registry import Registry
 
 PLAYGROUND: Final = Playground(
     Registry,
@@ -17,7 +17,8 @@ PLAYGROUND: Final = Playground(
     challenges=(
         Challenge(
             title="Refused or stale",
-            task="With one lookup, get a refusal from ZooKeeper and a stale list from Eureka.",
+            task="With one lookup, get a refusal from ZooKeeper, and a list from Eureka that misses a change in the "
+            "other site's list.",
             hint="Cut the link, and shut cart/2 down. Look up in site 1, and deliver both responses.",
             insight="Site 1 cannot know what has happened in site 2. ZooKeeper gives up availability there, and Eureka "
             "gives up consistency. That is the choice of the CAP theorem.",
@@ -39,19 +40,20 @@ PLAYGROUND: Final = Playground(
             title="Keep a dead instance",
             task="Keep a dead instance listed after its lease has expired.",
             hint="Crash an instance, and wait four minutes.",
-            insight="ZooKeeper removed it after 40 seconds. Eureka missed more than 15 % of its heartbeats, so its "
-            "self-preservation stopped all evictions. Callers must expect dead instances, and try another one.",
+            insight="ZooKeeper removes a dead instance within about 40 seconds. Eureka missed more than 15 % of its "
+            "heartbeats, so its self-preservation stopped all evictions. Callers must expect dead instances, and try "
+            "another one.",
             is_solved=lambda world: world.preserved,
             start="",
             solution="k7 a00 a00 a00 a00",
         ),
         Challenge(
             title="Disagree after the repair",
-            task="Leave the two Eureka servers with different lists although the link works again.",
+            task="Make one Eureka server list an instance that the other has removed, although the link works again.",
             hint="Cut the link, shut cart/2 down, and wait a minute. Then repair the link.",
             insight="The cancellation expired while the link was cut. A heartbeat repairs a missed registration, but "
             "only an eviction repairs a missed cancellation, and self-preservation prevents that.",
-            is_solved=lambda world: not world.cuts and not world.agrees(EUREKAS),
+            is_solved=lambda world: world.missed_cancellations and not world.cuts,
             start="",
             solution="p12 a70 a00 h12",
         ),

@@ -27,19 +27,19 @@ PLAYGROUND: Final = Playground(
             title="Lose a write",
             task="Lose a write that was acknowledged, without erasing a disk.",
             hint="Send a write, and deliver only the response. Crash the master, and press Run.",
-            insight="Redis responds before it replicates. The sentinels promoted a replica that did not have the "
-            "write yet.",
-            is_solved=lambda world: world.lost and world.leaders,
+            insight="Redis responds before it replicates. The replica that the sentinels promoted never got the write.",
+            is_solved=lambda world: world.lost and not world.has_erased,
             start="",
             solution="w1 d10 k1 run",
         ),
         Challenge(
             title="Prevent the loss",
-            task="Send a write to a master that is being replaced, so that it disappears but was never acknowledged.",
+            task="Send a write to a master that is being replaced, so that it disappears but was never acknowledged. "
+            "Do not erase a disk.",
             hint="Choose WAIT 1. Cut both links of host 1, send redis/1 a write, and press Run.",
             insight="Too few replicas confirmed the write, so the client knew that it was not safe. WAIT 1 only "
             "makes a loss less likely: the sentinels may still promote the replica that has not confirmed a write.",
-            is_solved=lambda world: world.missing and not world.lost,
+            is_solved=lambda world: world.missing and not (world.lost or world.has_erased),
             start="",
             solution="a01 p12 p13 w1 run",
         ),
@@ -49,7 +49,7 @@ PLAYGROUND: Final = Playground(
             hint="Set quorum=1. Cut both links of host 3, and fire the timeout of sentinel/3.",
             insight="The quorum only decides that the master is down. A failover also needs the votes of a majority of "
             "all sentinels, so a minority never promotes a replica.",
-            is_solved=lambda world: world.lacks_majority,
+            is_solved=lambda world: world.lacked_majority,
             start="",
             solution="a03 p13 p23 t6",
         ),
