@@ -261,3 +261,9 @@ def test_run_pauses_at_the_explanation_of_a_solved_challenge(page: Page, ui: Ui)
     await_moves(page, 8)
     assert text_of(page, "#run") == "Run"
     assert page.run("document.querySelector('#solved').getBoundingClientRect().top") > 0
+
+
+def test_a_fault_does_not_turn_the_buttons_of_all_nodes_red(page: Page, ui: Ui) -> None:
+    visit(page, ui, "paxos", "k1")
+    colour = "getComputedStyle(document.querySelector({!r})).color"
+    assert page.run(colour.format("[data-move=t2]")) == page.run(colour.format("#undo"))
