@@ -11,6 +11,7 @@ from kafka import KafkaProducer
 from kafka.errors import NotEnoughReplicasError
 
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.demos.events import LANGUAGES
 from quorate.demos.kafka_state import KafkaState
 from quorate.demos.narration import TIMEOUT, Demo
 from quorate.demos.server_trace import ServerTrace, Traced, named
@@ -31,7 +32,8 @@ class Topic:
         self.trace = ServerTrace(demo, kafka, f"{name}-0", client="producer")
         self.state = KafkaState(demo, kafka, name)
         self.state.show_partition()
-        demo.node("producer", facts={"topic": name, "acks": settings["acks"], "acknowledged": 0})
+        untranslated = dict.fromkeys(LANGUAGES, name)
+        demo.node("producer", facts={"topic": untranslated, "acks": settings["acks"], "acknowledged": 0})
 
     def send(self) -> None:
         for _ in range(BATCH):

@@ -131,3 +131,10 @@ def test_the_terminal_marks_the_messages_that_are_lost() -> None:
     steps = [step for step, _ in pictures("paxos") if step.target]
     marked = [step.kind for step in steps if "does not arrive" in terminal.lines(step, "en")]
     assert marked == ["lost"]
+
+
+def test_the_name_of_a_topic_is_not_translated() -> None:
+    facts = [fact for event in recording("kafka") if isinstance(event, NodeState) for fact in event.facts]
+    names = [name for label, name in facts if name and label["en"] == "topic"]
+    assert names
+    assert all(name["zh"] == name["en"] for name in names)
