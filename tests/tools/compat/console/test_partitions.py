@@ -76,6 +76,7 @@ def quorate(*words: str) -> subprocess.CompletedProcess[str]:
 
 async def write_znode(hosts: str, name: str) -> None:
     async with ZooKeeperClient(hosts, timeout=TIMEOUT_S) as zookeeper:
+        await zookeeper.sync()  # Unlike a write, this is repeated if the leader was cut off.
         await zookeeper.create(f"/{name}")
 
 
