@@ -175,6 +175,7 @@ def _password(arguments: argparse.Namespace) -> str | None:
 async def kafka_client(arguments: argparse.Namespace) -> AsyncGenerator[KafkaClient]:
     """Yield a client. Options override ``--command-config``, which overrides the running cluster's credentials."""
     from quorate.cluster.inspection.kafka import ClientProperties, KafkaClient, Login, read_client_properties
+    from quorate.cluster.inspection.majority import is_unconfirmed, noting_results
 
     file = read_client_properties(arguments.command_config) if arguments.command_config else ClientProperties()
     password = _password(arguments)
@@ -189,12 +190,15 @@ async def kafka_client(arguments: argparse.Namespace) -> AsyncGenerator[KafkaCli
     elif login is None and "user" in found:
         login = Login(found["mechanism"], found["user"], found["password"])
     context = _tls(arguments, found) if file.tls is None or arguments.cacert or arguments.cert else file.tls
-    async with KafkaClient(target.address, tls=context, login=login, timeout=timeout(arguments)) as client:
-        yield client
-    if not client.majority.confirmed:
-        sys.stderr.write(
-            "quorate: warning: no majority of the brokers confirms this result, so it may be out of date\n"
-        )
+    with noting_results():
+        try:
+            async with KafkaClient(target.address, tls=context, login=login, timeout=timeout(arguments)) as client:
+                yield client
+        finally:
+            if is_unconfirmed():
+                sys.stderr.write(
+                    "quorate: warning: no majority of the brokers confirms this result, so it may be out of date\n"
+                )
 
 
 def zookeeper_client(arguments: argparse.Namespace) -> ZooKeeperClient:

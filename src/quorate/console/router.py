@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
 from quorate.cluster.inspection.errors import AccessDeniedError, NotFoundError
+from quorate.cluster.inspection.majority import is_unconfirmed, noting_results
 from quorate.common.net.http.message import Pending, Request, Response, error_response, method_not_allowed
 from quorate.common.time_units import SECOND
 from quorate.console.assets import CONTENT_TYPES
@@ -188,7 +189,8 @@ class Console:
     async def _serve(self, request: Request, query: Query, pending: Pending, respond: _Responder) -> None:
         LANGUAGE.set(language_of(request.headers))
         try:
-            pending.respond(await respond(request, query))
+            with noting_results():
+                pending.respond(await respond(request, query))
         except Exception:
             log.exception("the console cannot show %r", request.path)
             pending.respond(error_response(500, _("the console cannot show this page; its log has the reason")))
@@ -231,7 +233,7 @@ class Console:
                 download = ("Content-Disposition", 'attachment; filename="value.bin"')
                 return Response(200, found, "application/octet-stream", (download, *_PRIVATE))
             status = 400 if refusal else 200
-            found |= {"unconfirmed": any(map(self.sources.is_unconfirmed, section.needs)), **(refusal or {})}
+            found |= refusal or {}
         except (QuorateError, TimeoutError) as error:
             status, heading = _classify(error)
             name, found = (
@@ -255,6 +257,7 @@ class Console:
             # On a Consul server, the parameter is an ACL token, which the browser must not store.
             "has_token": bool(query.token) and not self.sources.on_node,
             "on_node": self.sources.on_node,
+            "unconfirmed": is_unconfirmed(),
             "query": query,
             "here": query.here,
             # Do not refresh the page that reports a failed form, because that would replace the error message.

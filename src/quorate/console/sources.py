@@ -90,11 +90,6 @@ class Sources:
     lessons: Callable[[], Mapping[str, Mapping[str, Any]]] | None = None
     playgrounds: Callable[[], Playgrounds] | None = None
 
-    def is_unconfirmed(self, source: str) -> bool:
-        """Return whether no majority agreed on the latest result of the client in the attribute ``source``."""
-        client = {"kafka": self.kafka, "sentinel": self.sentinel, "eureka": self.eureka}.get(source)
-        return client is not None and not client.majority.confirmed
-
     async def close(self) -> None:
         """End the jobs, and close all connections."""
         await asyncio.gather(*(job.close() for job in self.jobs.values()))

@@ -58,7 +58,7 @@ class ConsulInspector:
         self._transport = Transport(parse_addresses(addresses), tls, token, HELPER)
         self._agents = {join_host_port(*one): Transport([one], tls, token, HELPER) for one in self._transport.addresses}
         self._timeout = timeout
-        self.majority = Majority()
+        self._majority = Majority()
 
     async def services(self) -> Sequence[str]:
         """Return the names of all services, sorted."""
@@ -75,7 +75,9 @@ class ConsulInspector:
 
     async def eureka_instances(self) -> Sequence[EurekaInstance]:
         """Return the instances that most agents list in Eureka's API, which only Quorate's agents serve."""
-        _, found = await self.majority.ask(self._agents, self._eureka_instances_at, lambda listed: Vote(set(listed)))
+        _, found = await self._majority.ask(
+            self._agents, self._eureka_instances_at, lambda listed: Vote(set(listed)), "apps"
+        )
         return found
 
     async def _eureka_instances_at(self, agent: str) -> Sequence[EurekaInstance]:

@@ -7,7 +7,9 @@ their leaders confirm a read.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Generator, Hashable, Iterable, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
 from quorate.cluster.inspection.errors import UnreachableError
@@ -18,8 +20,21 @@ _NEXT_MEMBER_DELAY: Final = 500 * MILLISECOND
 """If no member has responded for this long, the next one is asked too."""
 _LAST_MEMBER_DELAY: Final = 1 * SECOND
 """How long a response waits for the last members. A longer wait slows down each request while most members hang."""
-_VOTERS_MAX: Final = 7
+VOTERS_MAX: Final = 7
 """The number of members that vote in a large cluster. It limits the requests while the cluster keeps changing."""
+_UNCONFIRMED: Final[ContextVar[set[Hashable]]] = ContextVar("unconfirmed")
+
+
+@contextmanager
+def noting_results() -> Generator[None]:
+    """Note the results that this block and its tasks get, for ``is_unconfirmed``."""
+    with _UNCONFIRMED.set(set()):
+        yield
+
+
+def is_unconfirmed() -> bool:
+    """Return whether no majority has agreed on the latest answer to some question in ``noting_results``."""
+    return bool(_UNCONFIRMED.get(None))
 
 
 class Vote(NamedTuple):
@@ -38,14 +53,10 @@ class Vote(NamedTuple):
 
 
 class Majority:
-    """Asks the members of one service in turn, until most of them agree. Tasks of one event loop may share it.
+    """Asks the members of one service in turn, until most of them agree. Tasks of one event loop may share it."""
 
-    Attributes:
-        confirmed: False if no majority agreed on the latest result, which may therefore be out of date.
-    """
-
-    def __init__(self) -> None:
-        self.confirmed = True
+    def __init__(self, voters_max: int = VOTERS_MAX) -> None:
+        self._voters_max = voters_max
         self._trusted: list[str] = []
         """The members that agreed on the latest result. They are asked first."""
 
@@ -54,8 +65,11 @@ class Majority:
         addresses: Iterable[str],
         request: Callable[[str], Coroutine[Any, Any, Response]],
         vote_of: Callable[[Response], Vote],
+        question: Hashable,
     ) -> tuple[str, Response]:
         """Return the response with the most votes, after the address of a member that sent it.
+
+        If those votes are no majority, ``is_unconfirmed`` is true until a majority answers the same ``question``.
 
         Raises the error of a request if all of them fail. A member's refusal is preferred to an UnreachableError.
         """
@@ -66,9 +80,9 @@ class Majority:
         votes: dict[str, Vote] = {}
         errors: list[QuorateError] = []
         winners: list[str] = []
-        confirmed = False
+        confirmed = is_settled = False
         try:
-            while not confirmed and (untried or in_flight):
+            while not is_settled and (untried or in_flight):
                 if untried:
                     asked.add(address := untried[0])
                     in_flight[asyncio.create_task(request(address))], untried = address, untried[1:]
@@ -85,17 +99,22 @@ class Majority:
                     else:
                         votes[address] = vote_of(responses[address])
                 if votes:
-                    voters = _voters(given, votes)
-                    untried = [address for address in voters if address not in asked]
+                    voters, known = _voters(given, votes)[: self._voters_max], given[: self._voters_max]
+                    untried = [address for address in dict.fromkeys((*voters, *known)) if address not in asked]
                     winners = _winners({one: votes[one] for one in voters if one in votes} or votes)
                     confirmed = len(voters) == 1 or 2 * len(set(winners) & set(voters)) > len(voters)
+                    # Members that were left behind may not know the others, so most given addresses must agree too.
+                    agreeing = sum(vote.facts == votes[winners[0]].facts for vote in votes.values())
+                    is_settled = confirmed and 2 * agreeing > len(known)
         finally:
             for task in in_flight:
                 if not task.cancel():
                     task.exception()
         if not winners:
             raise min(errors, key=lambda error: isinstance(error, UnreachableError))
-        self.confirmed, self._trusted = confirmed, winners
+        self._trusted = winners
+        questions = _UNCONFIRMED.get(set())
+        (questions.discard if confirmed else questions.add)((self, question))
         return winners[0], responses[winners[0]]
 
 
@@ -103,7 +122,7 @@ def _voters(given: Sequence[str], votes: dict[str, Vote]) -> list[str]:
     """Return the members whose votes count, in the order in which to ask them."""
     named = dict.fromkeys(member for vote in votes.values() for member in vote.members)
     ordered = dict.fromkeys((*votes, *given, *named))
-    return [address for address in ordered if address in named or not named][:_VOTERS_MAX]
+    return [address for address in ordered if address in named or not named]
 
 
 def _winners(votes: dict[str, Vote]) -> list[str]:

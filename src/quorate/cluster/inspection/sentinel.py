@@ -72,7 +72,7 @@ class SentinelInspector:
         self._addresses = split_addresses(addresses)
         self._timeout = timeout
         self._tls = tls
-        self.majority = Majority()
+        self._majority = Majority()
         self._login = [("AUTH", user, password) if user else ("AUTH", password)] if password else []
 
     async def masters(self) -> Sequence[MonitoredInstance]:
@@ -151,7 +151,7 @@ class SentinelInspector:
         self, request: Callable[[str], Coroutine[Any, Any, Response]], vote_of: Callable[[Response], Vote]
     ) -> Response:
         try:
-            return (await self.majority.ask(self._addresses, request, vote_of))[1]
+            return (await self._majority.ask(self._addresses, request, vote_of, question=vote_of))[1]
         except UnreachableError as error:
             raise UnreachableError(f"no sentinel responded; first error: {error}") from None
 

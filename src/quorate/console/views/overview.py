@@ -9,6 +9,7 @@ from typing import Final
 from quorate.cluster import messages
 from quorate.cluster.control_client import ControlClient
 from quorate.cluster.inspection.errors import AccessDeniedError
+from quorate.cluster.inspection.majority import is_unconfirmed, noting_results
 from quorate.cluster.verdict import NOT_SERVING, SERVING
 from quorate.console.history import Recent
 from quorate.console.language import LANGUAGE, _, counted
@@ -114,13 +115,16 @@ def _unprobed(sources: Sources, children: Context) -> list[MemberTable]:
 
 async def _tile(sources: Sources, module: str, title: str, path: str) -> Context:
     views = await asyncio.to_thread(import_module, f"{__package__}.{module}")
+
+    async def load() -> Summary:
+        with noting_results():
+            found: Summary = await views.summary(sources)
+            is_doubtful = is_unconfirmed() and found.tone == "good"
+        return found._replace(state=_("may be out of date"), tone="warn") if is_doubtful else found
+
     try:
-        summary = await sources.recent.get(f"{module} {LANGUAGE.get()}", partial(views.summary, sources)) or Summary(
-            _("waiting"), "plain"
-        )
+        summary = await sources.recent.get(f"{module} {LANGUAGE.get()}", load) or Summary(_("waiting"), "plain")
     except QuorateError as error:
         state = _("access denied") if isinstance(error, AccessDeniedError) else "unavailable"
         summary = Summary(state, "bad", detail=str(error))
-    if summary.tone == "good" and sources.is_unconfirmed(module):
-        summary = summary._replace(state=_("may be out of date"), tone="warn")
     return {"icon": module, "title": title, "path": path, "summary": summary}

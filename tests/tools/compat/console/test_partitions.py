@@ -167,5 +167,6 @@ def test_a_view_that_no_majority_confirms_says_so(cluster: Cluster, ui: Ui) -> N
         service[3].kill()
     for page in ("brokers", "masters", "eureka"):
         await_page(ui, PAGES[page], UNCONFIRMED, "Request failed")
+    await_page(ui, url("kafka/topic", name="missing"), f"{UNCONFIRMED} .* Not found", "Request failed")
     listed = quorate("topic", "list", "--address", cluster.kafka.hosts, "--timeout", "4")
     assert ("orders" in listed.stdout, UNCONFIRMED in listed.stderr) == (True, True)

@@ -7,7 +7,7 @@ import pytest
 
 from quorate.cluster.inspection import majority as module
 from quorate.cluster.inspection.errors import AccessDeniedError, UnreachableError
-from quorate.cluster.inspection.majority import Majority, Vote
+from quorate.cluster.inspection.majority import Majority, Vote, is_unconfirmed, noting_results
 
 OLD, NEW = Vote("old", (1,)), Vote("new", (2,))
 DOWN = UnreachableError("connection refused")
@@ -16,7 +16,7 @@ HANGS = None
 Members = Mapping[str, Vote | Exception | None]
 
 
-def ask(majority: Majority, members: Members, given: Sequence[str] = ()) -> tuple[object, str]:
+def ask(majority: Majority, members: Members, given: Sequence[str] = (), question: str = "") -> tuple[object, str]:
     """Return the winning facts, and the names of the members that were asked."""
     asked = ""
 
@@ -28,7 +28,7 @@ def ask(majority: Majority, members: Members, given: Sequence[str] = ()) -> tupl
             raise outcome
         return outcome or await asyncio.get_running_loop().create_future()
 
-    _, vote = asyncio.run(majority.ask(given or members, request, lambda vote: vote))
+    _, vote = asyncio.run(majority.ask(given or members, request, lambda vote: vote, question))
     return vote.facts, asked
 
 
@@ -50,9 +50,24 @@ def test_the_most_votes_win(
 ) -> None:
     for delay in ("_NEXT_MEMBER_DELAY", "_LAST_MEMBER_DELAY"):
         monkeypatch.setattr(module, delay, getattr(module, delay) // 10)
-    majority = Majority()
     members = {chr(ord("a") + at): outcome for at, outcome in enumerate(outcomes)}
-    assert (*ask(majority, members), majority.confirmed) == (facts, asked, confirmed)
+    with noting_results():
+        assert (*ask(Majority(), members), not is_unconfirmed()) == (facts, asked, confirmed)
+
+
+def test_only_a_new_answer_to_the_same_question_ends_a_doubt() -> None:
+    majority = Majority()
+    with noting_results():
+        ask(majority, {"a": OLD, "b": NEW}, question="masters")
+        ask(majority, {"a": NEW, "b": NEW}, question="health")
+        assert is_unconfirmed()
+        ask(majority, {"a": NEW, "b": NEW}, question="masters")
+        assert not is_unconfirmed()
+
+
+def test_members_that_know_only_each_other_do_not_confirm_themselves() -> None:
+    old, new = Vote("old", members="ab"), Vote("new", members="cde")
+    assert ask(Majority(), {"a": old, "b": old, "c": new, "d": new, "e": new}) == ("new", "abcde")
 
 
 def test_the_winners_are_asked_first_next_time() -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 from quorate.cluster.inspection.addresses import split_addresses
 from quorate.cluster.inspection.errors import (
@@ -13,7 +13,7 @@ from quorate.cluster.inspection.errors import (
     NotFoundError,
     UnreachableError,
 )
-from quorate.cluster.inspection.majority import Majority, Vote
+from quorate.cluster.inspection.majority import VOTERS_MAX, Majority, Vote
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import Handler
 from quorate.common.time_units import MILLISECOND
@@ -186,10 +186,11 @@ class Connections:
 
     Attributes:
         brokers: The address of each broker, from the latest metadata.
-        majority: Chooses the broker whose metadata is used.
         request_timeout_ms: How long a broker may work on one request.
         optional_timeout: How many seconds to wait for something that a result can do without.
     """
+
+    _VOTERS_MAX: ClassVar[int] = VOTERS_MAX
 
     def __init__(self, bootstrap: str, tls: ssl.SSLContext | None, login: Login | None, timeout: float) -> None:
         self._bootstrap = split_addresses(bootstrap)
@@ -199,7 +200,7 @@ class Connections:
         self._open: dict[str, _BrokerConnection] = {}
         self._responsive = self._bootstrap[0]
         self.brokers: dict[int, str] = {}
-        self.majority = Majority()
+        self._majority = Majority(self._VOTERS_MAX)
         self.request_timeout_ms = int(timeout * 400)
         self.optional_timeout = timeout / 4
 
@@ -240,8 +241,8 @@ class Connections:
         message = {"topics": names, "allow_auto_topic_creation": False}
         addresses = self._responsive, *self.brokers.values(), *self._bootstrap
         try:
-            self._responsive, response = await self.majority.ask(
-                addresses, lambda address: self.request(address, Api.METADATA, message), self._vote
+            self._responsive, response = await self._majority.ask(
+                addresses, lambda address: self.request(address, Api.METADATA, message), _vote, repr(names)
             )
         except RetriableError as error:
             reason = f"cannot reach Kafka at {error}"
@@ -253,15 +254,6 @@ class Connections:
             raise UnreachableError(reason) from None
         self.brokers = {row["node_id"]: address_of(row) for row in response["brokers"]} or self.brokers
         return response
-
-    def _vote(self, metadata: Message) -> Vote:
-        brokers = sorted(map(address_of, metadata["brokers"]))
-        topics = {
-            topic["name"]: {partition["partition_index"]: partition for partition in topic["partitions"]}
-            for topic in metadata["topics"]
-        }
-        # In a tie, prefer the shorter list, because a broker that is cut off does not learn that it was fenced.
-        return Vote((brokers, topics), (bool(brokers), -len(brokers)), brokers)
 
     async def retry(self, attempt: Callable[[], Coroutine[Any, Any, Value]], seconds: float = 0.0) -> Value:
         """Call ``attempt`` until it raises no RetriableError. Raises UnreachableError when the time is up."""
@@ -279,3 +271,13 @@ class Connections:
                     await asyncio.sleep(backoff)
         except TimeoutError:
             raise UnreachableError(f"{reason} (tried for {timeout:.3g} s)") from None
+
+
+def _vote(metadata: Message) -> Vote:
+    brokers = sorted(map(address_of, metadata["brokers"]))
+    topics = {
+        topic["name"]: {partition["partition_index"]: partition for partition in topic["partitions"]}
+        for topic in metadata["topics"]
+    }
+    # In a tie, prefer the shorter list, because a broker that is cut off does not learn that it was fenced.
+    return Vote((brokers, topics), (bool(brokers), -len(brokers)), brokers)

@@ -18,8 +18,7 @@ from quorate.cluster.inspection.errors import (
 )
 from quorate.cluster.inspection.kafka import groups, topics
 from quorate.cluster.inspection.kafka.connections import Connections, RetriableError, UnsupportedApiError, check, gather
-from quorate.cluster.inspection.majority import Vote
-from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 
 class _InternalTopic(NamedTuple):
@@ -50,8 +49,7 @@ _INTERNAL_TOPICS: Final = (
 class NewClient(Connections):
     """Connections that believe the first broker that responds, as the client of an application does."""
 
-    def _vote(self, metadata: Message) -> Vote:
-        return Vote(None, members=[self._responsive])  # With a single voter, any response is accepted.
+    _VOTERS_MAX = 1
 
 
 async def run(connections: NewClient) -> None:
