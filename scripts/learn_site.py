@@ -6,7 +6,6 @@ The pages come from the console's own views and templates. A playground runs in 
 import asyncio
 import io
 import json
-import logging
 import subprocess
 import sys
 import zipfile
@@ -88,7 +87,6 @@ async def _page(view: str, language: str, name: str, download_size: int) -> byte
 
 def files() -> Iterator[tuple[str, bytes]]:
     """Yield the path and the content of each file."""
-    logging.getLogger("quorate.servers").setLevel(logging.ERROR)  # They would warn of each fault in a solution.
     for path in STATIC.rglob("*"):
         if path.is_file():
             yield f"static/{path.relative_to(STATIC).as_posix()}", path.read_bytes()

@@ -35,6 +35,7 @@ log = get_plugin_logger("links")
 # griffe 2.5 reports an error for a function that has the name of an import under TYPE_CHECKING. The only such function
 # is not in the API reference.
 logging.getLogger("mkdocs.plugins.griffe").addFilter(lambda record: "mypyc.mypyc_attr" not in record.getMessage())
+logging.getLogger("quorate.servers").setLevel(logging.ERROR)  # They would warn of each fault in a playground.
 
 
 def site_path(path: Path, language: str = "en") -> str:
