@@ -119,6 +119,7 @@ _KAFKA_START: Source = (figure, "kafka start", "start to the first acknowledged 
 _KAFKA_MEMORY: Source = (figure, "kafka start", "memory at startup (MiB, largest node)")
 _KAFKA_FAILOVER: Source = (figure, "kafka start", "kill -9 of the leader to the next acknowledged record (s)")
 _KAFKA_SMALL: Source = (per_cpu, "kafka small", "64 producers")
+_KAFKA_OLD_RECORDS: Source = (figure, "kafka records", "reading old batches of 16 KB (MB per CPU-second)")
 _ZOOKEEPER_WRITES: Source = (per_second, "zookeeper ensemble", "set, 16 × 10")
 
 SERVICES: dict[str, dict[str, Source]] = {
@@ -162,11 +163,7 @@ SERVICES: dict[str, dict[str, Source]] = {
         ),
         "a 100-byte record in a large batch, CPU µs": (figure, "kafka records", _PRODUCING.format("")),
         "the same with three headers, CPU µs": (figure, "kafka records", _PRODUCING.format(", three headers")),
-        "old records read, MB per CPU-second": (
-            figure,
-            "kafka records",
-            "reading old batches of 16 KB (MB per CPU-second)",
-        ),
+        "old records read, MB per CPU-second": _KAFKA_OLD_RECORDS,
         "compacting 1 million keys, CPU µs per record": (
             figure,
             "kafka compaction",
@@ -238,9 +235,10 @@ README_ROWS: list[tuple[Source, str, tuple[str, str]]] = [
     (
         _KAFKA_FAILOVER,
         " s",
-        ("Kafka: from killing a leader to the next acknowledged record", "Kafka：从杀掉 Leader 到下一条消息得到确认"),
+        ("Kafka: failover, as confluent-kafka sees it", "Kafka：confluent-kafka 看到的故障转移耗时"),
     ),
     (_KAFKA_SMALL, "", ("Kafka: small requests per CPU-second", "Kafka：每 CPU 秒处理的小请求数")),
+    (_KAFKA_OLD_RECORDS, " MB", ("Kafka: old records read per CPU-second", "Kafka：每 CPU 秒读取的旧消息")),
     (_ZOOKEEPER_WRITES, "", ("ZooKeeper: writes per second", "ZooKeeper：每秒写入次数")),
     (
         (sentinel_failover,),

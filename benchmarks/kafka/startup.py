@@ -2,19 +2,16 @@
 
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
 from typing import Any
 
 from confluent_kafka import Producer
 from confluent_kafka.admin import PartitionMetadata
-from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
 from benchmarks.comparison import Figures, Sample
 from benchmarks.kafka import raw
 from benchmarks.kafka.cluster import TIMEOUT, Bench, ClusterUnderTest
 from quorate.servers.kafka.protocol import Api
-from quorate.servers.kafka.protocol.batches import Record, build
 
 
 def start(bench: Bench) -> Iterator[Sample]:
@@ -44,10 +41,13 @@ def _measure(target: ClusterUnderTest, started: float) -> Figures:
     def partitions() -> list[PartitionMetadata]:
         return list(target.admin.list_topics(topic, TIMEOUT).topics[topic].partitions.values())
 
-    errors: list[Any] = []
-    producer.produce(topic, b"x", partition=0, on_delivery=lambda error, _: errors.append(error))
-    if producer.flush(TIMEOUT) or errors != [None]:
-        raise RuntimeError(f"the record was not acknowledged: {errors}")
+    def write(partition: int) -> None:
+        errors: list[Any] = []
+        producer.produce(topic, b"x", partition=partition, on_delivery=lambda error, _: errors.append(error))
+        if producer.flush(TIMEOUT) or errors != [None]:
+            raise RuntimeError(f"the record was not acknowledged: {errors}")
+
+    write(0)
     figures = {
         "start to the first acknowledged record (s)": time.perf_counter() - started,
         "memory at startup (MiB, largest node)": target.memory(),
@@ -55,26 +55,8 @@ def _measure(target: ClusterUnderTest, started: float) -> Figures:
     wait_until(lambda: all(len(each.isrs) == 3 for each in partitions()), TIMEOUT, "all replicas are in sync")
     controller = _active_controller(target)
     (partition,) = (each.id for each in partitions() if each.leader == controller)
-    seconds = _failover(target, controller, topic, partition)
-    return figures | {"kill -9 of the leader to the next acknowledged record (s)": seconds}
-
-
-def _failover(target: ClusterUnderTest, leader: int, topic: str, partition: int) -> float:
-    """Kill the leader, and return the seconds until another broker acknowledges a record.
-
-    This asks the brokers in turn. With librdkafka, the result would come in steps of a second.
-    """
-    batch = build([Record(None, b"x", raw.now_ms())])
-    topics = [{"name": topic, "partition_data": [{"index": partition, "records": batch}]}]
-
-    def acknowledges(wire: Wire) -> bool:
-        response = raw.call(wire, Api.PRODUCE, 9, acks=-1, timeout_ms=60_000, topic_data=topics)
-        return not response["responses"][0]["partition_responses"][0]["error_code"]
-
-    with ExitStack() as stack:
-        survivors = [node for node in target.cluster.nodes if node.number != leader]
-        wires = [stack.enter_context(Wire(node.host, node.port, TIMEOUT)) for node in survivors]
-        killed = time.perf_counter()
-        target.cluster.node(leader).kill()
-        wait_until(lambda: any(map(acknowledges, wires)), TIMEOUT, "a new leader acknowledges a record")
-        return time.perf_counter() - killed
+    write(partition)
+    killed = time.perf_counter()
+    target.cluster.node(controller).kill()
+    write(partition)
+    return figures | {"kill -9 of the leader to the next acknowledged record (s)": time.perf_counter() - killed}

@@ -128,7 +128,7 @@ def run_transcript(mark: str, folder: Path, page: str) -> tuple[str, list[str]]:
 def test_the_pages_quote_the_shop_as_it_is(page: str) -> None:
     for mark in ("def sell(", "def sell_fixed("):
         assert snippets.snippet(page, mark) in (SHOP / "shop.py").read_text()
-    assert (SHOP / "shop.toml").read_text() == snippets.snippet(page, "shop.py", "toml")
+    assert (SHOP / "shop.toml").read_text() == snippets.snippet("search/first-search.md", "shop.py", "toml")
 
 
 @pytest.mark.slow
