@@ -8,6 +8,7 @@ import logging
 import os
 import re
 import signal
+import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -66,8 +67,10 @@ os.umask(UMASK)
 
 
 def pytest_runtest_logfinish() -> None:
-    """Restore the umask. In-process commands tighten it, and servers of other users could not read later files."""
-    os.umask(UMASK)
+    """Undo what in-process commands and servers leave behind."""
+    os.umask(UMASK)  # Commands tighten it, and servers of other users could not read later files.
+    if errors := sys.modules.get("quorate.common.internal_errors"):
+        vars(errors)["_times"].clear()  # After three planted errors, every later server would report itself as failing.
 
 
 @pytest.fixture(scope="session", autouse=True)
