@@ -310,11 +310,25 @@ connect()
         assert site is None
 
 
-@pytest.mark.parametrize(("operation", "lines"), [("Produce", None), ("OffsetCommit", [3])])
-def test_a_consumer_is_not_the_sender_of_a_record(tmp_path: Path, operation: str, lines: list[int] | None) -> None:
-    program = """import sys, kafka
-settings = {"bootstrap_servers": f"127.0.0.1:{sys.argv[1]}", "group_id": "shop"}
-kafka.KafkaConsumer("sales", **settings).poll(600_000)
+@pytest.mark.parametrize(
+    ("call", "operation", "lines"),
+    [
+        ("kafka.KafkaConsumer('sales', group_id='shop', **settings).poll(600_000)", "Produce", None),
+        ("kafka.KafkaConsumer('sales', group_id='shop', **settings).poll(600_000)", "OffsetCommit", [5]),
+        ("kafka.KafkaProducer(**settings).partitions_for('sales')", "OffsetCommit", None),
+        # As on the JVM, this thread waits for a future, and is no longer inside the driver.
+        ("template.send('sales').get()", "Produce", [5]),
+        ("template.sendAsync('request').get()", "Produce", None),
+    ],
+)
+def test_a_kafka_request_gets_only_a_line_that_can_send_it(
+    tmp_path: Path, call: str, operation: str, lines: list[int] | None
+) -> None:
+    program = f"""import queue, socket, sys, types, kafka
+settings, own = {{"bootstrap_servers": f"127.0.0.1:{{sys.argv[1]}}"}}, socket.socket()
+def send(text): own.connect(("127.0.0.1", int(sys.argv[1]))); own.send(text.encode()); return queue.SimpleQueue()
+template = types.SimpleNamespace(send=send, sendAsync=send)
+{call}
 """
     (tmp_path / "app.py").write_text(program)
     with blocked(tmp_path, [sys.executable, "app.py"], service="kafka", operation=operation) as site:

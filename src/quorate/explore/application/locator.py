@@ -31,7 +31,7 @@ _CALLS_INTO_C: Final = {
     "kafka": re.compile(r"\.(?:flush|commit|commit_transaction)\("),
 }
 """Drivers such as psycopg2 and confluent-kafka have no Python frames, so only the calling line shows their use."""
-_AWAITS_RECORD: Final = re.compile(r"\.send\w*\(.*\)\.(?:get|join)\(")
+_AWAITS_RECORD: Final = re.compile(r"\.send(?:Default)?\(.*\)\.(?:get|join)\(")
 """Matches a line that waits for the future of a Kafka record. On the JVM, that thread has left the driver."""
 _OTHER_KAFKA_CLIENT: Final = {"Produce": "consumer", "OffsetCommit": "producer"}
 """The package of a Kafka driver that cannot have sent a request."""
