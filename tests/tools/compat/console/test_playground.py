@@ -1,7 +1,9 @@
 """The playground in a real browser, on a console that is read-only and on the documentation site."""
 
 import json
+import shutil
 from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from itertools import cycle
@@ -45,15 +47,21 @@ def site_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@contextmanager
+def serving(folder: Path) -> Iterator[str]:
+    """Yield the URL of the site's folder learn/, on a server that only has files."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder.parent)) as server:
+        Thread(target=server.serve_forever).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}/learn/"
+        finally:
+            server.shutdown()
+
+
 @pytest.fixture(scope="module")
 def site(site_folder: Path) -> Iterator[str]:
-    """The URL of the site's folder learn/, on a server that only has files."""
-    with ThreadingHTTPServer(
-        ("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=site_folder.parent)
-    ) as server:
-        Thread(target=server.serve_forever).start()
-        yield f"http://127.0.0.1:{server.server_port}/learn/"
-        server.shutdown()
+    with serving(site_folder) as address:
+        yield address
 
 
 @pytest.fixture(scope="module")
@@ -154,14 +162,12 @@ def test_the_site_plays_a_lesson_and_keeps_its_step_in_the_other_language(page: 
     assert page.run("document.querySelector('#run').hidden")
 
 
-def test_a_site_that_lacks_a_file_says_so(page: Page, site: str, site_folder: Path) -> None:
-    file = site_folder / "python/pyodide.asm.wasm"
-    hidden = file.rename(file.with_suffix(".hidden"))
-    try:
-        page.open(site + "zab-playground.html")
+@pytest.mark.usefixtures("site")  # Its port stays taken, because the browser has cached the file under that address.
+def test_a_site_that_lacks_a_file_says_so(page: Page, site_folder: Path, tmp_path: Path) -> None:
+    folder = shutil.copytree(site_folder, tmp_path / "learn", ignore=shutil.ignore_patterns("pyodide.asm.wasm"))
+    with serving(folder) as address:
+        page.open(address + "zab-playground.html")
         assert "could not be loaded" in page.until("document.querySelector('#failure').innerText")
-    finally:
-        hidden.rename(file)
 
 
 def test_the_url_replays_the_moves_and_undo_takes_one_back(page: Page, ui: Ui) -> None:
