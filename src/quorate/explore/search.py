@@ -239,7 +239,8 @@ class Search:
         if not (is_partial or scheduler.sources):
             focus = selection.focus
             apps = [app for app in self._scenario.apps if not focus or app.name == focus.worker]
-            self.result.gaps += coverage.idle_workers(runner, apps, surveyed.profile, scheduler.workloads)
+            repairs = () if focus else self.result.repairs  # A kept finding needs its worker's usual job.
+            self.result.gaps += coverage.idle_workers(runner, apps, surveyed.profile, scheduler.workloads, repairs)
             if focus and focus.is_timer and not any(workload.is_timer for workload in scheduler.workloads):
                 self.result.gaps.append(tr("The timer of the kept finding, because it has started no work."))
         if not selection.is_narrow:

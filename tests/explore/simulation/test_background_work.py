@@ -157,6 +157,26 @@ def test_a_worker_that_never_works_is_a_gap(keys: str, tmp_path: Path) -> None:
     assert ["idle_worker" in gap for gap in result.gaps] == ([] if "accept" in keys else [True])
 
 
+@pytest.mark.parametrize("has_queue", [False, True])
+def test_a_sweeper_that_has_repaired_a_fault_is_no_gap_unless_it_has_a_queue(has_queue: bool, tmp_path: Path) -> None:
+    async def pay(process: Process) -> None:
+        await process.set(pending=int(process.time()))
+        await process.set(paid=1)
+        await process.take("pending")
+
+    async def sweep(process: Process) -> None:
+        if has_queue:
+            await programs.take_then_ship(process)
+        began = await process.get("pending")
+        if began and float(began) < process.time() - 300:
+            await process.set(paid=1)
+            await process.take("pending")
+
+    result = Simulation({"web": Program({"pay": pay}), "worker": programs.polling(sweep)}).search(tmp_path)
+    assert ["idle_worker" in gap for gap in result.gaps] == ([True] if has_queue else [])
+    assert "A further fault or a race while worker repairs the damage of a fault." in result.limits
+
+
 @pytest.mark.parametrize("ships", [True, False])
 def test_a_job_that_stays_in_its_queue_is_a_doubt_only_if_its_other_work_is_done(ships: bool, tmp_path: Path) -> None:
     async def work(process: programs.Process) -> None:

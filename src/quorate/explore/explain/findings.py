@@ -96,6 +96,8 @@ class ExperimentOutcome:
     """The command that repeats this experiment."""
     recovery: str = ""
     """Sentences for the report that say how the search let the application recover, and which clocks it cannot move."""
+    repairs: frozenset[Point] = frozenset()
+    """If the run has recovered, the writes to its damaged data during the recovery."""
     excuses: Sequence[Excuse] = ()
     """The differences that a tolerance has allowed, except for the guesses that the user has accepted."""
     queues: frozenset[str] = frozenset()
@@ -284,6 +286,10 @@ class Result:
                 doubt.changes += [change] if change not in doubt.changes else []
                 doubt.outcomes += [outcome] if outcome not in doubt.outcomes[-1:] else []
         return list(doubts.values())
+
+    @property
+    def repairs(self) -> set[Point]:
+        return {point for outcome in self.outcomes for point in outcome.repairs}
 
     @property
     def is_complete(self) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from quorate.explore.application.executables import FIXED_CLOCK
-from quorate.explore.application.workload import OCCURRENCES, AppTraits, Workload
+from quorate.explore.application.workload import OCCURRENCES, AppTraits, Point, Workload
 from quorate.explore.common import waits
 from quorate.explore.common.language import tr
 from quorate.explore.explain.findings import Result, route_of, stable_resource
@@ -30,6 +30,8 @@ def describe(
     """Add the gaps, the limits, and the data that was not compared to a result."""
     result.gaps += _gaps(runner, workloads)
     result.gaps += _uncompared_writes(runner, workloads, oracles)
+    for app in sorted({point.app for point in result.repairs}):
+        result.limits.append(tr("A further fault or a race while {app} repairs the damage of a fault.", app=app))
     result.limits += _limits(runner, workloads, apps)
     result.limits += _timer_limits(runner, profile, workloads)
     locations: dict[str, list[str]] = defaultdict(list)
@@ -60,10 +62,19 @@ def describe(
     result.not_compared.append(tr("Files, the order of effects, and all but one of the responses to an action."))
 
 
-def idle_workers(runner: Runner, apps: Iterable[App], profile: Profile, workloads: Sequence[Workload]) -> Iterator[str]:
-    """Yield a gap for each app that looks for work, but has never been seen doing any."""
+def idle_workers(
+    runner: Runner, apps: Iterable[App], profile: Profile, workloads: Sequence[Workload], repairs: Collection[Point]
+) -> Iterator[str]:
+    """Yield a gap for each app that looks for work, but has never been seen doing any.
+
+    A sweeper has work only after a fault. Its ``repairs`` count, unless it also polls other data, which may be a queue.
+    """
     steps = [step for workload in workloads for step in workload.steps]
     busy = {step.point.app for step in steps if step.is_effect and not step.in_request}
+    for sweeper in {point.app for point in repairs}:
+        repaired = {name for point in repairs if point.app == sweeper for name in point.names}
+        if all(repaired.issuperset(poll.names) for poll in runner.deployment.traffic.polls(sweeper)):
+            busy.add(sweeper)
     for app in apps:
         # A web app may only watch its database, so its user can declare with later = false that it has no timers.
         is_worker = not app.is_web_app or (runner.scenario.later and app.name in profile.background_apps)
@@ -127,7 +138,7 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
     steps = [step for workload in workloads for step in workload.steps]
     for app in scenario.apps:
         if not any(step.is_effect and step.point.app == app.name for step in steps):
-            yield tr("Faults in the app {app}, because it has written nothing.", app=app.name)
+            yield tr("Faults in the app {app}, because it writes nothing in a fault-free run.", app=app.name)
         elif scenario.races and not apps[app.name].has_second_copy:
             reason = (
                 tr("the scenario has one_copy") if app.one_copy else tr("Kafka gives each partition to one consumer")

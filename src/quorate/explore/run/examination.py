@@ -33,7 +33,7 @@ from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdic
 from quorate.explore.explain.known_findings import Known
 from quorate.explore.explain.ranking import severity_of
 from quorate.explore.judge.comparison import Checker
-from quorate.explore.judge.noise import stored_times
+from quorate.explore.judge.noise import is_named, stored_times
 from quorate.explore.run import liveness
 from quorate.explore.run.case import Case
 from quorate.explore.run.experiment import NEEDLESS, Experiment
@@ -176,7 +176,15 @@ class Examination:
         except RUN_ERRORS as error:
             self._runner.replace_processes()
             return replace(self._final_verdict(), recovery=tr("The confirmation did not finish: {error}", error=error))
-        return replace(self._final_verdict(), recovery=self._chances())
+        outcome = replace(self._final_verdict(), recovery=self._chances())
+        return replace(outcome, repairs=self._repairs()) if outcome.verdict is Verdict.RECOVERED else outcome
+
+    def _repairs(self) -> frozenset[Point]:
+        first, last = self._snapshots[0], self._snapshots[-1]
+        damaged = self._compare(first).damaged
+        operations = [event.operation for event in last.run.events[len(first.run.events) :] if event.operation]
+        points = {operation.point for operation in operations if operation.is_effect}
+        return frozenset(point for point in points if any(is_named(name, point.names) for name in damaged))
 
     def _final_verdict(self) -> ExperimentOutcome:
         """Excuse the data of queues and libraries, if the run has ended without other damage.
