@@ -1,4 +1,8 @@
-"""The parts of ``Coordinator`` and ``Transaction`` that are the same in ``aio`` and ``sync``."""
+"""The parts of ``Coordinator`` and ``Transaction`` that are the same in ``aio`` and ``sync``.
+
+If a commit is interrupted, the asyncio coordinator still completes it, and the blocking one leaves it to recovery. Any
+thread can use a ``sync.Coordinator``, so long as the main thread is running.
+"""
 
 import time
 from abc import ABC, abstractmethod

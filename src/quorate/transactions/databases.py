@@ -5,6 +5,16 @@ Example::
     orders = Postgres("orders", "host=db1 dbname=shop user=app")
     stock = MariaDB("stock", host="db2", database="shop", user="app", password="...")
     billing = MySQL("billing", host="db3", database="shop", user="app", password="...")
+
+MariaDB and MySQL have these limits, besides those in docs/fix/transactions-participants.md:
+
+- If a connection breaks after its branch is prepared, MariaDB can report a commit without committing. Quorate detects
+  this, but the branch keeps its locks until you restart the server.
+- ``ALTER TABLE`` waits for prepared branches, and commits wait while ``FLUSH TABLES WITH READ LOCK`` is in effect.
+- On MySQL, using a temporary table in a branch fails with error 4091.
+- Without TLS, asyncmy 0.3.0 fails with error 2061 if it is the first client to log in after MySQL restarts.
+- If you use the certificates that MySQL generates, choose the ``ssl_mode`` ``VERIFY_CA``, because these certificates
+  contain no host name to verify.
 """
 
 from collections.abc import Sequence

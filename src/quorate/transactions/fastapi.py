@@ -13,6 +13,19 @@ For ``def`` path operations, use the ``Coordinator`` and ``Transaction`` of ``qu
 
 By default, FastAPI runs the code after a dependency's ``yield`` when the response has been sent. A commit there would
 be too late to fail the request. This module needs FastAPI 0.121 or later.
+
+``transactional`` limits how many requests have an open transaction at once, so it must run before the other
+dependencies that use the database. Without this limit, requests that are waiting for locks could occupy all 40 of
+FastAPI's threads, so the request that holds the locks could not continue.
+
+Besides the commit, the abort and the unknown outcome that ``transactional`` describes, a request can end in these ways:
+
+- If the path operation raises an exception, or validation fails, the transaction is rolled back, and the client gets
+  FastAPI's usual response. If the path operation forgets an ``await``, the response is 500.
+- If the client disconnects, the transaction continues as if the client were still connected.
+- If the request is cancelled before the commit, the transaction is rolled back.
+- If a participant fails after the decision to commit (``NotYetAppliedError``), the client gets the path operation's
+  response, and recovery finishes the remaining branch.
 """
 
 import asyncio

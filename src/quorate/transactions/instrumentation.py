@@ -2,6 +2,10 @@
 
 ``measured`` times each request to a participant or to the log (``orders: prepare``, ``log: decide``), including
 concurrent ones. It does not see the statements that a participant sends to its database.
+
+The logger ``quorate.transactions`` puts the transaction's id in the field ``gtid``. It logs aborts at INFO, and unknown
+outcomes and unreachable participants at WARNING. A message at ERROR means that an operator must follow
+docs/servers/runbook.md.
 """
 
 import time

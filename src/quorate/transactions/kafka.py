@@ -7,6 +7,11 @@ Example::
         "events", "kafka1:9093", security_protocol="SASL_SSL", ssl_cafile="ca.pem",
         sasl_mechanism="SCRAM-SHA-512", sasl_username="shop", sasl_password="...",
     )
+
+Topics must already exist, and records are not compressed. Do not share a ``Kafka`` object between coordinators.
+
+When recovery publishes a branch's events again, it also commits the branch's offsets, unless the consumer group has
+already moved past them.
 """
 
 import os

@@ -1,4 +1,13 @@
-"""The life cycle of one transaction, which the asyncio and the blocking coordinator share."""
+"""The life cycle of one transaction, which the asyncio and the blocking coordinator share.
+
+A statement waits for a lock for at most the time that the transaction had left when its database was enlisted. A second
+``enlist`` of a participant raises ``UsageError`` while the first one is still running.
+
+A task can outlive its block, as with ``asyncio.gather`` after an error. If a statement is still running when the block
+ends, or an ``SSCursor`` has unread rows, the transaction aborts. On the coordinator's connections, a later statement
+raises ``UsageError``, and a later ``rollback()`` or ``close()`` does nothing. If the transaction was aborted, a block
+that such a task opens later raises ``UsageError``, unless it is in ``outside()``.
+"""
 
 import inspect
 import logging

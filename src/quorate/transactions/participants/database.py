@@ -1,6 +1,33 @@
 """The common base of the PostgreSQL, MariaDB and MySQL participants.
 
 Each branch keeps its session until it ends. Queries that belong to no branch use pooled sessions.
+
+Recovery connects with the participant's settings, so a connection of the application is refused unless all of the
+following are true:
+
+- The connection goes to the server that is configured for the participant, and that server is not a standby.
+- The participant's TLS settings are at least as strict as the connection's. Quorate cannot read those of mysqlclient.
+- The participant's database user has permission to commit and roll back the connection's prepared branches. On
+  PostgreSQL, this user must be either the connection's user or a superuser. A branch may switch roles with
+  ``SET LOCAL ROLE``.
+
+If a database is unreachable at startup, Quorate only logs a warning.
+
+A branch is read-only if it is enlisted with ``read_only=True``, or if its connection has psycopg's ``read_only`` or
+SQLAlchemy's ``postgresql_readonly``. It is rolled back after the other participants have committed. Because it is not
+prepared, it can also read PostgreSQL's foreign tables.
+
+After a direct commit or rollback on PostgreSQL, the server refuses the application's later writes. Quorate cannot
+prevent those writes behind PgBouncer, on PostgreSQL 13, or if the application sets psycopg's ``read_only`` to
+``False``. It then reports them as perhaps committed with a ``HeuristicOutcomeError``, unless a still later statement
+has failed.
+
+A connection that is closed or lost cannot show how its branch ended. The transaction ends with ``AbortedError`` only if
+the server refuses direct commits, or Quorate has seen every statement. Otherwise it ends with a
+``HeuristicOutcomeError`` that says "perhaps committed".
+
+On the coordinator's PostgreSQL connections, ``with connection:`` leaves the commit to the transaction. If Quorate finds
+a PostgreSQL connection in another transaction when the block ends, it closes that connection.
 """
 
 from abc import abstractmethod

@@ -1,4 +1,7 @@
-"""A connection pool with a limit on the number of open connections."""
+"""A connection pool with a limit on the number of open connections.
+
+A PostgreSQL connection on which a statement has failed is closed after its transaction, so the next one has to connect.
+"""
 
 from collections.abc import Callable
 from inspect import iscoroutinefunction

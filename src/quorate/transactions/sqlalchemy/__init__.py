@@ -21,6 +21,28 @@ unwrapped: ``AbortedError``, ``InDoubtError``, ``NotYetAppliedError`` and ``Heur
     The event listeners of Sessions.
 ``reads``
     What a Session has read before it is enlisted.
+
+The integration has these limits:
+
+- An engine's URL does not include its ``connect_args``. If those have TLS settings that the participant lacks,
+  ``enlist`` raises ``ConfigurationError``.
+- If two participants use the same database, say which participant you mean with ``enlist(..., resource="orders")``.
+- ``enlist`` raises ``UsageError`` if a session has written or locked anything, has used ``SET LOCAL``, has
+  ``after_begin`` listeners, is inside a ``begin()`` block, or has an isolation level above ``read committed``. On
+  MariaDB and MySQL, it does so after any statement, so call ``session.rollback()`` or ``session.commit()`` first.
+- ``enlist`` refuses a session with ``twophase=True``, a mode that stores no decision. Remove the argument.
+- Sessions are flushed in the order in which you enlist them. If an event listener changes an earlier session after its
+  flush, the transaction is aborted. Enlist the session that the listener writes to last.
+- You cannot call ``tx.prepare()`` while a session is enlisted. It works with a ``Connection`` or an ``Engine``.
+- If a session has two engines for the same database, each engine needs its own participant.
+- A session's ``begin_nested`` also flushes the other enlisted sessions, and nests a transaction in each. It skips those
+  with ``after_commit`` listeners, which a nested commit would run. A rollback aborts the transaction if it would have
+  to cover a skipped session, or one that was enlisted inside the block. So does the rollback of a savepoint that Django
+  or a ``Connection`` has set, if it would have to cover any session.
+- After a database restart, one transaction fails with ``ConnectionBrokenError``. You can retry it, or avoid the error
+  with ``pool_pre_ping=True``.
+- On MariaDB and MySQL, SQLAlchemy sends its own ``COMMIT`` after the coordinator's. The transaction's timeout does not
+  apply to it, so limit it with the driver's ``read_timeout``.
 """
 
 from quorate.common.extras import importing
