@@ -2,6 +2,14 @@
 
 ``sql.current`` only knows of Quorate's own commits. The modules ``django_hooks`` and ``sqlalchemy_hooks`` report those
 of the application here, so that a function is not repeated after a part of its work has become permanent.
+
+``retry`` therefore knows of Quorate's blocks, even if they have only read, of updates of keys, and of the rows that
+Django or SQLAlchemy have written. A write also counts if it stays in an ``atomic`` block that began outside the
+function. To hide a write that may be repeated, such as a log of attempts, call it through
+``contextvars.Context().run``.
+
+A task that outlives a failed attempt, as with ``asyncio.gather``, cannot apply its change twice either. If its block is
+still open, ``retry`` raises ``PartialCommitError``. If the block begins only later, it raises ``UsageError``.
 """
 
 import re

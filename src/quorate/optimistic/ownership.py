@@ -3,6 +3,10 @@
 Most drivers begin a transaction at the first statement, so an open transaction may only mean that something was read.
 An idle connection says just as little, because ``with connection:`` sends nothing when it is entered. The decision
 therefore never rests on that state. Without autocommit, a connection must be in a declared transaction.
+
+These blocks declare a transaction: ``optimistic.transaction``, a consumer's handler, two-phase commit, Django's
+``atomic``, SQLAlchemy's ``begin()`` in a ``with`` statement, psycopg's and asyncpg's ``transaction()``, and ``BEGIN``
+in autocommit mode.
 """
 
 from collections.abc import Iterator

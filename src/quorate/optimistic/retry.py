@@ -4,6 +4,9 @@ The *whole* function is retried. It must read, compute, write and commit in its 
 attempt leaves nothing behind. An attempt in which Quorate, Django or SQLAlchemy has committed anything is never
 repeated (``attempts``). Other exceptions, including cancellation, propagate immediately.
 
+In PostgreSQL, the deadline also ends a wait for a lock, unless the application has set ``lock_timeout`` or is inside a
+transaction of its own. MySQL and MariaDB wait for ``innodb_lock_wait_timeout``, which is 50 seconds by default.
+
 Source of the backoff: Brooker, "Exponential Backoff And Jitter" (2015). With "full jitter", each pause is a random
 fraction of a bound that doubles.
 """

@@ -2,6 +2,10 @@
 
 The application may use any driver, but this module connects with psycopg or PyMySQL, so it translates the address's
 options for them.
+
+A MySQL URL with ``ssl_ca`` verifies the server's certificate and host name, as ``sslmode=verify-full`` does for
+PostgreSQL. A MySQL URL also takes ``ssl_cert`` and ``ssl_key`` for a client certificate, and ``ssl_mode`` for a weaker
+check.
 """
 
 from collections.abc import Mapping, Sequence

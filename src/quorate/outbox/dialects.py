@@ -5,6 +5,11 @@ the checks of ``add``. They also reject the nil UUID, which is the value of an u
 such events but the first. The statements contain no percent sign or backslash, because drivers and SQL modes differ in
 how they treat those.
 
+The outbox table's constraints reject an id that is not a UUID or is all zeros, an empty name, an invalid character in
+``aggregatetype``, and ``headers`` that are not a JSON object. PostgreSQL also rejects a header value that is not a
+string. In MySQL and MariaDB, the relay reports such a row as a failing event. MySQL enforces constraints only from
+version 8.0.16.
+
 Source: "Basic outbox table" in the documentation of Debezium's outbox event router, for the first five columns.
 """
 

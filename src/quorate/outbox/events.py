@@ -1,4 +1,8 @@
-"""Adds events to the caller's transaction."""
+"""Adds events to the caller's transaction.
+
+If you pass a SQLAlchemy session, ``add`` flushes it first. A session cannot flush inside an ``after_flush`` listener,
+so pass ``session.connection()`` there.
+"""
 
 import base64
 import json

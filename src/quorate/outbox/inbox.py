@@ -2,6 +2,10 @@
 
 An event is recorded as ``TOPIC/UUID``, because a service may pass the id of one event on to an event in another topic.
 A row with only the UUID, as earlier versions wrote it, stands for that id in all topics until it expires.
+
+PostgreSQL uses snapshot isolation at levels above ``read committed``, and so does MariaDB with
+``innodb_snapshot_isolation``. If two consumers then process the same event, ``Inbox.record`` can raise a serialization
+failure, and the transaction must be retried.
 """
 
 import time

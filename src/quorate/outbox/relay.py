@@ -1,4 +1,22 @@
-"""Runs the relay's core in a thread, between a database and the destinations. ``core.dispatcher`` has the rules."""
+"""Runs the relay's core in a thread, between a database and the destinations. ``core.dispatcher`` has the rules.
+
+The relay polls every 5 ms while events are arriving, and otherwise every 100 ms (``--poll-interval``). It reconnects
+every ten seconds, so it finds the new primary after a switchover. On PostgreSQL, it waits inside the server for up to
+ten seconds after an event. Those statements show the wait event ``PgSleep``, and occupy one of a pooler's connections.
+
+Events are delayed, but not lost, in these cases:
+
+- A topic has 2,000 failing keys, or 32 MiB of unacknowledged events. The topic's other events then wait until some of
+  the failing or unacknowledged events are published or discarded.
+- One of your relays cannot reach Kafka. Each time it becomes the active relay, events wait for five seconds. Stop that
+  relay.
+- A topic's ``max.message.bytes`` is below 1 MB. The relay then publishes a backlog slowly, unless you set the
+  producer's ``batch.size`` below that limit.
+- Your Kafka cluster does not allow idempotent producers. Set ``enable.idempotence=false``. The relay then sends only
+  one event per key in each round trip.
+- A transaction stays open for a long time after ``add``. Until it ends, each poll has to scan all rows that were added
+  after that transaction's event. Polls then take longer, so the relay polls less often.
+"""
 
 import logging
 import os

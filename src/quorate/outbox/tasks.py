@@ -1,6 +1,13 @@
 """Stores a task of Celery or Django in the outbox, and provides the functions with which a relay sends it.
 
 A task is an event with the aggregate type ``quorate.task``. Its type names the framework, and its payload is JSON.
+
+The arguments of a Celery task can be of any type that Celery's JSON serializer supports.
+
+Celery by itself loses a task if Redis or the worker dies while the task is handed over. The relay prevents that by also
+listing each task as unacknowledged, so workers queue it once more after the ``visibility_timeout``. That also happens
+to a task that is still waiting then, or that ``celery purge`` has removed, unless you delete the key ``unacked`` too.
+Retries and other copies that a worker queues lack this protection.
 """
 
 import inspect

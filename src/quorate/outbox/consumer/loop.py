@@ -2,6 +2,10 @@
 
 The loop never sleeps after a failure. It pauses that partition and goes on polling, so it stays in its group, and
 serves the other partitions. After a few attempts, the event becomes a dead letter, which holds up only its key.
+
+For the next 30 seconds, an event that fails becomes a dead letter after one attempt. After a conflict or a deadlock,
+the transaction is retried immediately. The other partitions wait meanwhile, and three seconds of conflicts count as one
+failed attempt.
 """
 
 import asyncio

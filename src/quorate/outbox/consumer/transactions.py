@@ -6,6 +6,18 @@ server, and a task that the failed handler started may still be using it.
 The handler must leave the end of the transaction to the consumer. psycopg and Django enforce that by themselves, and
 asyncpg has no method to commit. For SQLAlchemy, event listeners enforce the rule. For the MySQL drivers, a wrapper
 around the connection enforces it.
+
+This is what happens if a handler tries to end the transaction:
+
+- ``commit()`` on a SQLAlchemy session is allowed. The session flushes its changes and expires its ORM objects, but the
+  real commit happens after the handler returns. ``after_commit`` listeners therefore run too early.
+- After any other call to ``commit()``, ``rollback()`` or ``close()``, the attempt fails, and nothing is committed.
+- If the handler catches an error that has aborted the transaction, the attempt fails. If the error was a MySQL
+  deadlock, the event becomes a dead letter that is not retried.
+- PostgreSQL refuses a ``COMMIT`` that the handler executes. MySQL commits, as it does for DDL such as ``CREATE TABLE``.
+  If the handler then fails, the event becomes a dead letter that is not retried.
+- If the handler executes ``ROLLBACK`` and then returns, the event becomes a dead letter that is not retried. If it
+  raises an exception instead, the event is retried, so anything that it committed after the rollback happens again.
 """
 
 import logging
