@@ -9,6 +9,9 @@ interpreted, and take turns to go first. A search that misses one of the known b
 Miniflux, with its own API tests as the traffic, is searched only if it is named. Its build needs Go. So are
 polling_worker and spring_shop, which are in tests/explore/corpus. Build spring_shop there first.
 It needs MySQL's server and its client.
+
+The search must watch the fixed shop's relay during silences. While these are skipped, each of the relay's polls still
+costs CPU time.
 """
 
 import argparse

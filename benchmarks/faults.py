@@ -4,6 +4,9 @@
 
 Each service runs twice at the same time, with and without ``--faults``. A client sends small requests, one at a time,
 to each in turn. CPU time is summed over the server's processes, including its proxy. This requires Linux.
+
+The data folders are not temporary, so the servers sync their files as usual. With faults, Redis and PostgreSQL are
+behind a proxy.
 """
 
 import argparse

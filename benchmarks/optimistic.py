@@ -2,6 +2,17 @@
 
 Every operation adds one to a counter, and every measurement checks the sum. The servers do not sync to disk, which
 would hide the library's cost. ``--write`` updates docs/reference/results.md.
+
+Without contention, one client alternates between ``update`` and hand-written code that does a read and a conditional
+write. For Consul, the hand-written code uses ``?cas=``, whereas ``update`` uses a transaction, which returns the new
+version. The ZooKeeper and Consul servers are Quorate's.
+
+For a database row, each attempt of ``update`` is a transaction, so that it can include any other writes of the
+``change`` callback. ``update`` also reads the row back. On MySQL, an attempt also sets and releases a savepoint, to
+detect a transaction that ended early. The savepoint's two round trips are not measured here.
+
+Against the row lock, each writer is a process with one psycopg connection in autocommit mode, and picks its rows at
+random. ``update`` has the default backoff and no deadline. Without a conflict, both methods need four round trips.
 """
 
 import argparse

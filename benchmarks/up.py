@@ -5,6 +5,9 @@
 
 Each run has all services and a new data directory. CPU time, wakeups and memory are summed over the whole process tree,
 including the Redis servers. This requires Linux.
+
+Python's bytecode is already cached. A memory page that several processes share is counted once. The idle work is
+failure detection: heartbeats, pings and Redis's own timer.
 """
 
 import argparse

@@ -3,7 +3,18 @@
     python -m benchmarks.growth zookeeper kv
     python -m benchmarks.growth kafka --data groups ACLs --quick
 
-docs/reference/benchmarks.md explains the rows that it prints.
+Each kind of data is measured in new servers that hold only that kind. Times are CPU time. The elapsed time, in
+parentheses, includes waiting for a core.
+
+- A row that begins with "grows" shows the servers' CPU time for one request. The benchmark sends each common read and
+  each small change four times, always directly after an unrelated write, and takes the lowest of the four times. A
+  request has a row only if its cost more than doubles and rises by more than 0.3 ms as the data grows. Such growth is
+  expected where the response lists the data. The time includes the servers' background work. If the background work
+  grows too, there is a row for "no request".
+- The memory is the resident memory of the largest server after the data has been written.
+- The restart is the time from starting a killed server until it serves all its data.
+- The longest turn is the longest iteration of an event loop, that is, the longest time for which any server did not
+  poll its sockets.
 """
 
 import argparse

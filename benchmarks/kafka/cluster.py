@@ -1,4 +1,12 @@
-"""The clusters of the Kafka benchmark. Most sections share one of each kind, so that Apache's JVMs warm up once."""
+"""The clusters of the Kafka benchmark. Most sections share one of each kind, so that Apache's JVMs warm up once.
+
+Unless a section says otherwise, a cluster has three brokers, a topic has three replicas and ``min.insync.replicas=2``,
+and CPU time is the total of the brokers. The other settings are the defaults, with three exceptions: the waits before
+deletion and compaction are shorter, a group's first rebalance is not delayed, and the members of the large group never
+expire. The brokers validate every record, which is the default.
+
+Apache Kafka is warmed up with the loads of each section, and the time of its JIT compiler threads is not counted.
+"""
 
 import itertools
 import json

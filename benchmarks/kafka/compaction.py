@@ -1,4 +1,8 @@
-"""One broker's CPU time for compacting a partition."""
+"""One broker's CPU time for compacting a partition.
+
+The partition has one replica, one record of 60 bytes for each key, and then a second one for every fourth key. The
+larger size is measured only once.
+"""
 
 import os
 import time

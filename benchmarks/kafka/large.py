@@ -1,4 +1,12 @@
-"""Producers and consumers of large batches, with Kafka's own tools and with confluent-kafka."""
+"""Producers and consumers of large batches, with Kafka's own tools and with confluent-kafka.
+
+The rates count records. Batches have up to 64 KiB, and the CPU time for producing is counted until all replicas have
+the records. The kernel spends much of that time allocating memory for the page cache, which is slow on a virtual
+machine.
+
+confluent-kafka consumes with ``fetch.queue.backoff.ms=10``. Otherwise it stops fetching for a second whenever its queue
+is full, with either server (lab/upstream/librdkafka_fetch_backoff.sh).
+"""
 
 import re
 import sys

@@ -1,4 +1,10 @@
-"""One broker's CPU time for two requests whose cost grows with the partitions: Metadata, and a consumer's join."""
+"""One broker's CPU time for two requests whose cost grows with the partitions: Metadata, and a consumer's join.
+
+One client asks again and again for the metadata of an unchanged topic with one replica. Then a group of 500 members
+subscribes to that topic, using the consumer protocol (KIP-848). In each round, ten new members join with a subscription
+to one additional topic, as in a rolling deployment. The CPU time for these joins is counted until the group has its new
+assignment, and includes over a second in which the broker is otherwise idle. The table shows that time per new member.
+"""
 
 import itertools
 import time

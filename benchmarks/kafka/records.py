@@ -1,4 +1,11 @@
-"""One broker's CPU time for producing and for reading records, without replication."""
+"""One broker's CPU time for producing and for reading records, without replication.
+
+The client sends prebuilt batches with ``acks=1`` and five requests in flight. Each header has a value of 32 bytes, like
+the headers that tracing libraries add.
+
+For the reads of old records, the batches are in the page cache, but old enough that Quorate verifies their checksums
+before it sends them. Apache Kafka sends them without this check.
+"""
 
 import itertools
 import time

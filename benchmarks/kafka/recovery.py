@@ -1,4 +1,9 @@
-"""The benchmark section that measures a broker's start after kill -9, with logs of many one-record batches."""
+"""The benchmark section that measures a broker's start after kill -9, with logs of many one-record batches.
+
+One broker has 12 partitions, which hold batches from 64 idempotent producers. The broker writes a checkpoint between
+the two starts, so the second shows the best case. The benchmark does not cover a crash that leaves as much work as
+``quorate.log.recovery.max.bytes`` allows. Apache Kafka is not measured.
+"""
 
 import os
 import time

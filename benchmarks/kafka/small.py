@@ -1,4 +1,13 @@
-"""The load of services that send one event per request, and the memory that their producers cost the broker."""
+"""The load of services that send one event per request, and the memory that their producers cost the broker.
+
+Each producer is a separate idempotent franz-go client with ``acks=all``. It sends one 200-byte record to a random
+partition and waits for the response. Each consumer reads the whole topic. The rates count produced records.
+
+The end-to-end latency is the time that a record takes from a confluent-kafka producer to a consumer.
+
+The memory is the growth of one broker's resident memory while many producers write five batches to each of 100
+partitions.
+"""
 
 import json
 import subprocess

@@ -1,4 +1,8 @@
-"""The start of a new cluster, and the failover of a partition leader."""
+"""The start of a new cluster, and the failover of a partition leader.
+
+Both systems have their default broker session timeout. The client is confluent-kafka with its default retries. It looks
+for a new leader about once a second, so the failover time comes in steps of a second.
+"""
 
 import time
 from collections.abc import Iterator

@@ -3,6 +3,10 @@
 One Go program (goload/) generates the load, with one operation in flight per client. It uses etcd's client for etcd and
 the native protocol for Quorate. Quorate's compare-and-set uses the Python client (load.py), which queues contending
 transactions. All child processes are stopped on exit or interrupt.
+
+There are 1,000 keys of 100 bytes, and CPU time is the total of the three members. With a single client, each write
+costs a sync on all three members. Concurrent writes share one log entry and one sync, and concurrent reads share one
+quorum round trip. A contended compare-and-set also writes its failed attempts to the log.
 """
 
 import json

@@ -1,4 +1,8 @@
-"""The longest pause of a member while it takes a snapshot of many keys. etcd keeps its keys on disk, and has none."""
+"""The longest pause of a member while it takes a snapshot of many keys. etcd keeps its keys on disk, and has none.
+
+The keys have values of 100 bytes. The figure is the longest turn of the member's event loop, while writes fill its log
+and until the resulting snapshot is complete.
+"""
 
 import asyncio
 import tempfile

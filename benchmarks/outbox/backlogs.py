@@ -1,4 +1,8 @@
-"""Measures the relay without an application: its cost when it is idle, and how fast it drains a backlog."""
+"""Measures the relay without an application: its cost when it is idle, and how fast it drains a backlog.
+
+The query planner's statistics are collected while the outbox is empty. *Blocked events* are those that wait because an
+earlier event is too large.
+"""
 
 import time
 from contextlib import AbstractContextManager, closing

@@ -1,4 +1,9 @@
-"""Compares how fast our relay and Debezium drain a backlog, also with slow acknowledgments."""
+"""Compares how fast our relay and Debezium drain a backlog, also with slow acknowledgments.
+
+Each backlog is inserted in one transaction, and the rate is measured from the first record. Our relay also deletes the
+rows, which Debezium does not. Debezium has the settings ``relays.THROUGHPUT``. To simulate slow acknowledgments, a
+proxy delays each Produce request.
+"""
 
 import statistics
 import subprocess

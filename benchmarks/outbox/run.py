@@ -4,6 +4,18 @@ All modes use the same PostgreSQL server, Apache Kafka broker and read_committed
 the run searches for Debezium's fastest settings. Then each round gives every mode a turn, in random order. The run
 fails unless rows and events match one to one. At the end, it measures the relay alone, when idle and with a backlog.
 
+Each event has 200 bytes, and all go to one partition. The outbox commits once, whereas two-phase commit waits for four
+steps in sequence: recording the Kafka transaction in the decision log, producing the records, writing the decision, and
+EndTxn. Its decisions are in a store with one member.
+
+The three modes of the outbox use the same table and the same ``outbox.add``. Debezium has the documented configuration,
+in a standalone Kafka Connect worker with ``plugin.discovery=service_load``. The JVMs have the options of Kafka's start
+scripts. Our relay runs only while it is being measured. The same holds for Debezium's connector and its replication
+slot.
+
+The memory does not count PostgreSQL's backends and WAL sender, or the broker's transaction state. The run injects no
+faults. After a crash, both relays may deliver an event again.
+
 The first run downloads Debezium (scripts/deps/debezium). ``--write`` updates docs/reference/results.md.
 """
 

@@ -1,6 +1,15 @@
 """Compare ``quorate consul agent`` with ``consul agent``: memory, registrations, and the detection of dead hosts.
 
 Both get the same flags, configuration and requests.
+
+They have ``raft_multiplier = 1``, and no ACLs or TLS. Each cluster has three servers, and each figure is measured once.
+
+- For the memory, a client agent has ten services with HTTP checks, and gets ten DNS and ten HTTP queries per second.
+- The CPU time of a registration is the total of the servers, and includes the client agents if the registration goes
+  through them. Each client agent gets its registrations one at a time.
+- The time for a dead host runs from killing one of ten client agents until all three servers show its ``serfHealth``
+  check as critical.
+- Each simulated agent has ten services, and ten of the agents stop without notice. Consul has no equivalent.
 """
 
 import contextlib

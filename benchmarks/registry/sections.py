@@ -1,4 +1,13 @@
-"""The loads on one node. The same clients (load.py) call each registry through its own API."""
+"""The loads on one node. The same clients (load.py) call each registry through its own API.
+
+A load uses 64 connections, except that reading all instances uses four.
+
+A watcher is a blocking query on a service with ten instances. The notification time runs from sending a change until
+the watcher has the complete response. The table shows this time for the slowest watcher.
+
+Eureka has Java's default options, and is warmed up with each load. Both it and ``quorate eureka`` keep their instances
+only in memory. Inside a Consul server, each registration is also copied to the catalog, after the response.
+"""
 
 import json
 import subprocess

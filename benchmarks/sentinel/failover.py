@@ -3,6 +3,9 @@
 One master, two replicas and three sentinels run on loopback, without persistence. The client is redis-py's
 ``Sentinel``, which writes keys one after another in its own process. The kill comes at a random point in the sentinels'
 periods. The killed server rejoins as a replica before the next round.
+
+The times run until the first sentinel announces the new master (``+switch-master``), until the last one does, and until
+the client's next write is acknowledged.
 """
 
 import random

@@ -1,6 +1,13 @@
 """Counts the acknowledged writes that each fault loses.
 
 It runs the cases of tests/servers/faults/chaos for each sentinel implementation, with plain writes and with WAIT 1.
+
+``down-after-milliseconds`` is 1000. When the master is isolated (for 8 s) or stopped (paused with SIGSTOP), one client
+keeps writing to the old master, and another finds the master through the sentinels. Quorate demotes the old master as
+soon as a sentinel reaches it again. Redis Sentinel does so later.
+
+The servers have no persistence, so a killed server restarts empty. In the case "one of three replicas long gone", the
+benchmark starts three replicas instead of two. It kills one of them, and later kills the master.
 """
 
 import statistics

@@ -1,4 +1,7 @@
-"""The asyncio variants of ``modes``, using psycopg's asynchronous connections and aiomysql."""
+"""The asyncio variants of ``modes``, using psycopg's asynchronous connections and aiomysql.
+
+They run on uvloop.
+"""
 
 import itertools
 import os

@@ -3,6 +3,9 @@
 Each mode opens a worker's connections and runs one transaction at a time on them. A transaction updates one row in each
 database. The manual modes are minimal: they call the drivers directly, reuse connections and cursors, and do not check
 results.
+
+Each worker has its own rows. The dual write is two local transactions, one after the other, so a crash between the
+commits loses one. Quorate's decision log is in PostgreSQL, or is replicated on three members of the key-value store.
 """
 
 import itertools

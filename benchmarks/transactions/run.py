@@ -4,6 +4,10 @@ A slice runs one mode with a given number of workers for up to a second. A round
 so that background load affects all modes equally. Ratios compare slices of the same round, and the tables show their
 median. The second part delays every flush by a few milliseconds, which shows how many flushes are sequential.
 
+CPU time is per transaction, and the figure for the servers includes the members of the key-value store. MariaDB's
+binary log is off by default, because it would double the number of its flushes. The library that delays the flushes
+also disables asynchronous syncs, so in the second part the store calls ``fdatasync`` in a thread instead.
+
 ``--write`` updates docs/reference/results.md. All child processes are stopped on exit or interrupt.
 """
 

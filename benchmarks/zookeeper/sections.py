@@ -1,6 +1,17 @@
 """The sections of the ZooKeeper benchmark.
 
 The sections that measure a running server share one warm ensemble of each kind and size. The others use new servers.
+
+Both systems use the same disk, forced sync and ``tickTime=2000 initLimit=10 syncLimit=5 maxClientCnxns=0``. Java has
+its default heap size and garbage collector. The warm-up ends when the JIT compiler takes less than 2 % of the CPU time,
+or after ``--warm-up`` seconds per JVM. If an Apache member drops its connections during a measurement, that measurement
+is repeated once.
+
+The load generator (load.c) is one thread that cycles through 100 znodes of 100 bytes, and checks every reply. With
+three members, the CPU time is their total. The many sessions and the many znodes are measured once, on a standalone
+server. The startup time is measured with Python's bytecode cached.
+
+After the leader is killed, the client retries the other two members every 5 ms.
 """
 
 import contextlib
