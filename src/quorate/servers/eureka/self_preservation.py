@@ -4,7 +4,8 @@ The server expects a heartbeat from each instance every 30 s, whatever interval 
 has counted more than 85 % of these in the last full minute. The heartbeats that peers replicate count too.
 
 Spring Cloud's server expects one instance more than it has, until it counts the instances that its own client has
-fetched. So by default, a registry of up to twelve instances does not evict one that has died.
+fetched. So by default, a registry of up to twelve instances does not evict one that has died. This server expects that
+extra instance until it copies a peer's instances, or recounts six or more of its own.
 
 Source: ``isLeaseExpirationEnabled`` and ``updateRenewalThreshold`` in Eureka's ``PeerAwareInstanceRegistryImpl``,
 its ``MeasuredRate``, and Spring Cloud's ``InstanceRegistry``.

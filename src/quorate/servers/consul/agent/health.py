@@ -1,4 +1,7 @@
-"""Runs the checks of an agent's own node, and deregisters services that stay critical."""
+"""Runs the checks of an agent's own node, and deregisters services that stay critical.
+
+After a restart, a TTL check remembers its last heartbeat, and other checks are critical until they have run.
+"""
 
 import logging
 from typing import Final

@@ -1,4 +1,7 @@
-"""``/v1/kv``: reads and writes of one key, or of all keys with a prefix."""
+"""``/v1/kv``: reads and writes of one key, or of all keys with a prefix.
+
+A query for a prefix may also scan that prefix's deleted keys, so its cost grows with them.
+"""
 
 import json
 from functools import partial

@@ -6,6 +6,8 @@ session expires.
 
 A session also ends when its node is removed, or when one of its checks fails or is removed. The log entry that makes
 that change also ends the session (``Transaction.bind_session``).
+
+``/v1/session/node/NAME`` scans that node's instances, so its cost grows with them.
 """
 
 import json

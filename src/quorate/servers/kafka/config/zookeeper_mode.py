@@ -2,6 +2,15 @@
 
 Such a broker is a cluster of its own, and its own controller. KRaft mode requires a controller
 listener, so the settings name one, but ``node.kafka`` never opens it.
+
+``node.kafka.registration`` registers the broker in ZooKeeper, with these results at its start:
+
+- A broker that restarts with its data serves without waiting for ZooKeeper, and registers again if ZooKeeper has lost
+  its data. It stops if ZooKeeper has another cluster id.
+- A broker that has lost its data waits until its previous session has ended, and starts without topics. Without
+  ``broker.id``, it is recognized by its advertised listeners.
+- An empty broker waits while ZooKeeper does not respond. With ``broker.id=1`` and a ZooKeeper host that is unknown or
+  ``localhost``, it starts after ``zookeeper.connection.timeout.ms`` (18 s).
 """
 
 import re
