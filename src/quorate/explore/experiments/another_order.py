@@ -1,6 +1,9 @@
 """Related messages arrive in another order. The right result is that of the order in which they were sent.
 
 The messages are either Kafka's records, or the requests of a route that the scenario lists in ``unordered``.
+
+Two records are related if they share a word, but not both their topic and their key. Binary records without a key count
+too. Each of an action's first three records in a topic is delayed in turn.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,7 @@
-"""A session expiry freezes a process for longer than its sessions last, as a long garbage collection does."""
+"""A session expiry freezes a process for longer than its sessions last, as a long garbage collection does.
+
+The second copy may take over before the frozen copy continues.
+"""
 
 from collections.abc import Iterator
 from typing import Final

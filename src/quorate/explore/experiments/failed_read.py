@@ -1,4 +1,8 @@
-"""A read fails. The application may fail too, or read again, but it must not act as if there were no data."""
+"""A read fails. The application may fail too, or read again, but it must not act as if there were no data.
+
+In SQL, the read fails as a cancelled query. The first read of data that a request writes also fails when the request is
+repeated. If a Redis client repeats the read at once, it fails again. These experiments run last.
+"""
 
 from collections.abc import Iterator
 from typing import Final

@@ -2,6 +2,9 @@
 
 A start is slow, so the crash of a request is imitated where that gives the same result. While the request is paused,
 the committed data is what a crash would leave. The search saves it, lets the request finish, and puts it back.
+
+The crash is real if the request has background work or is retried, or if the scenario has a ``check``, Kafka,
+ZooKeeper, Consul or outside servers.
 """
 
 from collections.abc import Iterator

@@ -4,6 +4,14 @@ One such preemption exposes most concurrency bugs (Musuvathi and Qadeer, "Iterat
 planned only where it can change the result: the competitor must conflict both with something before the pause and with
 something after it. A competitor that has seen one of the request's writes may run code that no recording covers, so
 it then counts as conflicting with everything up to the request's last write.
+
+The response is paused instead of the app's next request if that request polls for work, or could block a connection
+that both actions share. It is also paused after a query whose result is then cached. An autocommit statement, such as
+``INSERT … WHERE NOT EXISTS``, can be paused before its commit.
+
+A race counts as tested only if the competitor sent a conflicting request during the pause, even if that request then
+had to wait for a lock. A second worker must have looked for work during the pause, or its start must have waited for a
+lock in a statement that a running worker sends too.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence

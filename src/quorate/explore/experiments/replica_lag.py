@@ -2,6 +2,9 @@
 
 The address leads to the same server as the primary's. For each such read, the search therefore holds all other
 requests, and puts the earlier data of the replica's tables in place until the server has responded.
+
+The lag continues into the next action. It ends if an app asks for the replica's position, but not if it asks for the
+lag in seconds.
 """
 
 import re

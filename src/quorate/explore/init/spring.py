@@ -1,4 +1,7 @@
-"""Recognizes Spring Boot projects that Maven or Gradle builds."""
+"""Recognizes Spring Boot projects that Maven or Gradle builds.
+
+If the active profile has no database server, the scenario selects a profile that has one, but none for production.
+"""
 
 import shlex
 from pathlib import PurePosixPath

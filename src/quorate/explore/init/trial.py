@@ -1,4 +1,9 @@
-"""Runs each step of a scenario once: the build, the servers, the schema, the apps and a few requests."""
+"""Runs each step of a scenario once: the build, the servers, the schema, the apps and a few requests.
+
+The requests get up to a minute. At least half of the routes with a method such as POST must write to the search's
+servers. If some commands follow the search's variables while others follow the project's settings, the trial names both
+databases. In a new scenario, it also points the variables at the project's database.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping

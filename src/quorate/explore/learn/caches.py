@@ -2,6 +2,11 @@
 
 Cache libraries store versions, locks and lists of dependent keys, and these differ legitimately after a race. So the
 search compares what the next reader gets instead. It knows no library, and recognizes a cache by its effect.
+
+An action reads through a cache if its repetition gets the same response with fewer queries, and omits only writes to
+Redis. Unless the action is a GET, the repetition must read all of those keys. If the repetition writes nothing, the
+search sends the action again after each run, and compares its response with the one after a serial run. With recorded
+traffic, it does so only after the races in which that request takes part.
 """
 
 from collections.abc import Sequence

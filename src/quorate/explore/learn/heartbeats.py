@@ -4,6 +4,12 @@ The first watch of the idle apps misses a heartbeat whose interval is longer tha
 every eight seconds. It also misses a heartbeat whose response changes once the seed has been restored. Repeating the
 action does not expose them: a recording ends a fixed time after the latest write, so the next recording tends to catch
 the next heartbeat. The search therefore compares with a control run, which has the same seed but no action.
+
+Heartbeats get a lost response and a refusal too. If no action shows whether an app still works afterwards, the report
+lists its heartbeats as not tested.
+
+During a pause, the requests that the paused process repeats, such as the renewals of its lease, do not interrupt a
+silence.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,10 @@
-"""Starts the apps for the first time, and watches what they do while no action runs."""
+"""Starts the apps for the first time, and watches what they do while no action runs.
+
+The watch lasts 5.5 seconds. If an app writes when it starts, and silence can be skipped, the search also watches for
+heartbeats with an interval of up to 16 seconds, because such a heartbeat can look like a late step of a job. Silence
+cannot be skipped if an app has a timer of the kernel such as ``alarm`` or a child process with the real clock, or if it
+uses an outside server.
+"""
 
 from collections.abc import Sequence
 from contextlib import nullcontext

@@ -2,6 +2,9 @@
 
 Any transaction may be the one that creates such a row: a request's, a heartbeat's or that of a start. So the insertion
 must not be part of a transaction's identity, or the same request would seem to have other effects in each run.
+
+Such a table has only keys, and an app locks and creates a row in it when it starts. That is a guess, so the search is
+incomplete until the scenario has the report's ``accept`` line.
 """
 
 from collections.abc import Collection

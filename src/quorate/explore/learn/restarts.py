@@ -6,6 +6,10 @@ recovers jobs at startup may differ from a poll in only one value.
 
 Only apps that do nothing but poll may keep running. A slower job usually remembers the time of its next run, and falls
 silent once the clock has gone back.
+
+Apps are also restarted for a later clock if they have sessions, or register themselves in the data. If only a startup
+sends some statement, the runs that write its data use real restarts. A second copy is killed instead of frozen if it
+has a session, a named SQL lock, a subscription or a long poll.
 """
 
 import re

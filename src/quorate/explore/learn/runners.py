@@ -1,4 +1,9 @@
-"""Starts the runners of a search, each with its own servers and apps, and stops them at the end."""
+"""Starts the runners of a search, each with its own servers and apps, and stops them at the end.
+
+By default, there is one runner for each processor. An application with background work or recorded traffic gets up to
+twice as many, because its runs also wait. If the search can skip silence, or the application is slow to start, a
+further runner is added only while a processor is unused and enough work remains.
+"""
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack

@@ -10,4 +10,6 @@ servers, and all other connections are refused.
 - ``names`` answers the DNS queries.
 - ``gateway`` lets a client log in with any user name and password.
 - ``outside`` forwards the connections that the scenario allows.
+
+Both copies of an app have the same ``$WEB`` in their networks, as they do behind a load balancer.
 """

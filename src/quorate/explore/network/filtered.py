@@ -1,4 +1,8 @@
-"""The networks of a seccomp filter: private ones where namespaces are forbidden, and the one of ``build``."""
+"""The networks of a seccomp filter: private ones where namespaces are forbidden, and the one of ``build``.
+
+Connections to Unix sockets are refused, except to those of the search's own commands. Two copies of an app cannot bind
+the same abstract name.
+"""
 
 import errno
 import logging

@@ -3,6 +3,8 @@
 Each test usually has its own user and its own rows, so the requests of two tests would never collide. One request, the
 *guest*, is therefore transplanted to the data of the other, the *host*. The guest gets the host's login, and the ids in
 the guest are replaced by the ids of the rows that the host uses.
+
+A guest is pointed at a row of a large table only if some request has changed that row.
 """
 
 import re

@@ -6,6 +6,11 @@ were written, and fetches only those. So reading, saving and restoring cost as m
 The rest of the search compares whole sets of entries. A large table therefore shows a few sample rows, and each row
 that any run has changed. Leaving out the others hides no difference, because they are equal in all runs. When a run
 changes a further row, the data of the earlier runs gets that row too: see ``LiveData``.
+
+A large table is read again after a TRUNCATE, a refresh, or in MySQL a deletion or a change of key that can cascade to
+it. A table without a primary key is scanned whenever it is written, and a Redis key is read whole. Some data is always
+read in full: that of an upstream server, MySQL tables that are not InnoDB's, large objects, Redis streams, and Redis
+keys with a TTL.
 """
 
 import json

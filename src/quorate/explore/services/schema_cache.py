@@ -1,6 +1,9 @@
 """Keeps the result of a slow ``schema`` command, so that further runners and searches need not run it.
 
 The result is a copy of the SQL servers' data directories. Unlike a dump, it is complete, and needs no client program.
+
+Each runner runs the command itself if a copy could be incomplete: for example, if the command uses Kafka, changes a
+server's settings, writes to ``$SCRATCH`` or stores ``$WEB``.
 """
 
 import fcntl

@@ -1,6 +1,8 @@
 """The search's support for Redis Sentinel, with real failovers of the Redis servers that it monitors.
 
 Only the search starts a failover. The servers' own timeouts are turned off, because it moves their clocks.
+
+The service ``sentinel`` starts three sentinels and three Redis servers.
 """
 
 import asyncio

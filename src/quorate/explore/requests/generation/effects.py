@@ -2,6 +2,8 @@
 
 Many APIs refuse a request with status 200, and each has its own field for the reason. So a request has succeeded if it
 has changed the data. The changes that any request may make do not count, such as a log entry or a session's last use.
+
+Status 202 counts as a success too.
 """
 
 import json

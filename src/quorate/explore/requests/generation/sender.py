@@ -1,4 +1,8 @@
-"""Records the requests that are generated for the scenario's ``openapi``."""
+"""Records the requests that are generated for the scenario's ``openapi``.
+
+Up to four successful requests are recorded for each route. A request that deletes the initial rows or ends a login is
+undone. If the login stays invalid after that, the route is left out, and the report says so.
+"""
 
 import codecs
 from collections import Counter

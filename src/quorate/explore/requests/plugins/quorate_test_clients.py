@@ -2,6 +2,9 @@
 
 Each client gets a relay in place of the application. Mocks and overridden settings stay in the test's process, so a
 test that depends on them may fail. Its requests are recorded all the same.
+
+A request keeps its host. If Django's ``ALLOWED_HOSTS`` forbid that host, as with ``testserver``, it gets one that they
+allow.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""The search's support for MySQL and MariaDB. The store has its own module, because it needs an optional driver."""
+"""The search's support for MySQL and MariaDB. The store has its own module, because it needs an optional driver.
+
+MyISAM, Aria and MEMORY tables have no transactions, so the search treats each write to them as a commit. After a pause
+before the commit of a single statement, MySQL's ``@@warning_count`` and ``GET DIAGNOSTICS`` find no warnings, although
+``SHOW WARNINGS`` has them. An application that keeps a transaction open between requests prevents the purge that
+follows a restore, so it must be restarted for that, which is slow.
+"""
 
 from collections.abc import Mapping, Sequence
 

@@ -2,6 +2,8 @@
 
 Unlike PostgreSQL, these servers cannot switch triggers off for a session. So a restore locks the tables that it
 rewrites, drops their triggers, and creates them again.
+
+A restore then waits until InnoDB has purged the deleted rows, because their records would take the place of gap locks.
 """
 
 import asyncio
