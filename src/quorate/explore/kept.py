@@ -1,6 +1,6 @@
-"""Saves a finding as a regression test, which is a small file that a project commits.
+"""Saves a finding as regression tests, which are small files that a project commits: one for each set of routes.
 
-A fix changes statements, and often the schema or the requests too. So the file holds no experiment and no recording,
+A fix changes statements, and often the schema or the requests too. So a file holds no experiment and no recording,
 only the routes that the test searches again.
 """
 
@@ -14,7 +14,6 @@ import tomli_w
 from quorate import formats
 from quorate.common import toml, user_files
 from quorate.errors import UsageError
-from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import Result
 from quorate.explore.plan.selection import Focus
 from quorate.explore.reports import earlier
@@ -39,21 +38,27 @@ class KeptFinding(NamedTuple):
         return all(self.first.is_other_bug(outcome) for finding in result.findings for outcome in finding.outcomes)
 
 
-def write(scenario: Path, number: int) -> Path:
-    """Save a finding of the scenario's latest search in a new file, and return its path. Raises UsageError."""
-    findings = earlier.read(archive.findings_path(scenario))
-    if not 1 <= number <= len(findings):
-        raise UsageError(f"--keep {number}: the latest whole search of {scenario} has left {len(findings)} findings")
-    finding, folder = findings[number - 1], scenario.parent / _FOLDER
+def write(scenario: Path, number: int) -> list[Path]:
+    """Save a finding of the scenario's latest search, and return the files. Raises UsageError."""
+    findings = [finding for finding in earlier.read(archive.findings_path(scenario)) if finding.number]
+    parts = [finding for finding in findings if finding.number == number]
+    if not parts:
+        count = len({finding.number for finding in findings})
+        raise UsageError(f"--keep {number}: the latest whole search of {scenario} has left {count} findings")
+    return [_write(scenario, part) for part in parts]
+
+
+def _write(scenario: Path, finding: earlier.EarlierFinding) -> Path:
+    folder = scenario.parent / _FOLDER
     document = {
         "version": 1,
         "scenario": f"../{scenario.name}",
         "title": finding.title,
-        "anomaly": finding.anomaly,
         "routes": list(finding.routes),
         "race": finding.is_race,
         "timer": finding.is_timer,
         **({"worker": finding.worker} if finding.worker else {}),
+        "needs": list(finding.needs),
         "experiment": finding.id,
         "own_data": list(finding.own_data),
         "other_anomalies": list(finding.other_anomalies),
@@ -64,10 +69,11 @@ def write(scenario: Path, number: int) -> Path:
     path = folder / f"{'_'.join(words)[:_NAME_MAX]}_{finding.id[-4:]}{_SUFFIX}"
     try:
         folder.mkdir(exist_ok=True)
-        with path.open("x", encoding="utf-8") as file:
-            file.write(content)
+        if not path.exists() or path.read_bytes() != content.encode():
+            with path.open("x", encoding="utf-8") as file:
+                file.write(content)
     except OSError as error:
-        raise UsageError(f"--keep {number}: {path}: {error.strerror}") from None
+        raise UsageError(f"--keep {finding.number}: {path}: {error.strerror}") from None
     return path
 
 
@@ -83,8 +89,8 @@ def read(path: Path) -> KeptFinding:
         sorted(table.texts("routes", [])),
         table.boolean("race", False),
         table.boolean("timer", False),
-        anomaly=table.text("anomaly") if table.has("anomaly") else "",
         worker=table.text("worker") if table.has("worker") else "",
+        needs=table.texts("needs", []),
         other_anomalies=table.texts("other_anomalies", []),
         other_data=table.texts("other_data", []),
         own_data=table.texts("own_data", []),
@@ -94,6 +100,5 @@ def read(path: Path) -> KeptFinding:
     if not first.routes:
         raise UsageError(f"{path}: routes is empty, expected the routes or actions to search")
     is_pair = first.case_id.count("-") == 2
-    anomaly = Anomaly.__members__.get(first.anomaly.upper())
-    focus = Focus(frozenset(first.routes), first.is_race, first.is_timer, is_pair, first.worker, anomaly)
+    focus = Focus(frozenset(first.routes), first.is_race, first.is_timer, is_pair, first.worker, first.needs)
     return KeptFinding(scenario, focus, first)

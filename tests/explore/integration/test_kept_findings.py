@@ -45,6 +45,9 @@ def test_a_kept_finding_is_a_regression_test(tmp_path: Path) -> None:
     number = next(line.split()[1].rstrip(":") for line in output.splitlines() if "(likes) in POST /like" in line)
     assert "has left 2 findings" in explore(scenario, 2, "--keep=3")
     explore(scenario, 0, f"--keep={number}")
+    explore(scenario, 0, f"--keep={number}")
+    [saved] = tmp_path.glob("explore-tests/*")
+    saved.write_text(f"{saved.read_text()}# An edit\n")
     assert "File exists" in explore(scenario, 2, f"--keep={number}")
 
     with_bug = run_pytest(tmp_path)
@@ -53,5 +56,7 @@ def test_a_kept_finding_is_a_regression_test(tmp_path: Path) -> None:
     assert (fixed.returncode, "1 passed" in fixed.stdout) == (0, True), fixed.stdout
 
     write_scenario(tmp_path, "heart")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nquorate_explore_options = --jobs 1")
     renamed = run_pytest(tmp_path, FIXED="1")
     assert (renamed.returncode, "the test needs POST /like" in renamed.stdout) == (1, True), renamed.stdout
+    assert "(--jobs 1)" in renamed.stdout

@@ -9,7 +9,7 @@ from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Code, Program, Simulation
 
 from quorate.errors import QuorateError
-from quorate.explore import kept
+from quorate.explore import kept, scenario
 from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import Result
 from quorate.explore.plan.selection import Focus
@@ -19,11 +19,16 @@ from quorate.explore.requests import archive
 pytestmark = pytest.mark.slow
 
 
+def keep_all(folder: Path, result: Result, anomaly: str) -> list[kept.KeptFinding]:
+    path = folder / "explore.toml"
+    findings = earlier.findings_of(result, scenario.load(path))
+    earlier.write(archive.findings_path(path), findings)
+    number = next(finding.number for finding in findings if finding.anomaly == anomaly)
+    return list(map(kept.read, kept.write(path, number)))
+
+
 def keep(folder: Path, result: Result, anomaly: str) -> kept.KeptFinding:
-    scenario = folder / "explore.toml"
-    findings = [earlier.EarlierFinding.of(finding, "", result.findings) for finding in result.findings]
-    earlier.write(archive.findings_path(scenario), findings)
-    return kept.read(kept.write(scenario, [finding.anomaly for finding in findings].index(anomaly) + 1))
+    return keep_all(folder, result, anomaly)[0]
 
 
 def shop(job: Code, keys: str = "later = false") -> Simulation:
@@ -84,19 +89,37 @@ def test_another_order_is_tested_without_races(tmp_path: Path) -> None:
     simulation = Simulation(web, "races = false\nunordered = true")
     test = keep(tmp_path, simulation.search(tmp_path), "reordered_requests")
     assert not test.is_fixed_in(simulation.search(tmp_path, focus=test.focus))
-    with pytest.raises(QuorateError, match="does not list them in unordered"):
+    with pytest.raises(QuorateError, match="the test needs unordered"):
         Simulation(web, "races = false").search(tmp_path, focus=test.focus)
 
 
+@pytest.mark.parametrize("fixed", ["pay", "refund"])
+def test_a_finding_of_two_routes_has_a_test_that_fails_until_both_are_fixed(tmp_path: Path, fixed: str) -> None:
+    routes = {"pay": programs.write_twice, "refund": programs.write_twice}
+    tests = keep_all(tmp_path, Simulation({"web": Program(routes)}, "races = false").search(tmp_path), "partial_write")
+    half_fixed = Simulation({"web": Program(routes | {fixed: programs.increment})}, "races = false")
+    results = {test.first.routes[0]: test.is_fixed_in(half_fixed.search(tmp_path, focus=test.focus)) for test in tests}
+    assert results == {route: route == fixed for route in routes}
+
+
 @pytest.mark.parametrize(
-    ("anomaly", "keys", "need"),
+    ("original", "later", "need"),
     [
-        (Anomaly.EXPIRED_LEASE, "later = false", "clocks"),
-        (Anomaly.EXPIRED_LEASE, "races = false", "races"),
-        (Anomaly.REPLICA_LAG, "", "a replica"),
+        ("retry = true", "", "retry"),
+        ("retry = true", "retry = ['other']", "retry"),
+        ("", "later = false", "later"),
+        ("", "one_copy = ['web']", "two copies of web"),
     ],
 )
-def test_a_test_fails_if_its_experiment_is_turned_off(tmp_path: Path, anomaly: Anomaly, keys: str, need: str) -> None:
-    focus = Focus(frozenset({"like"}), is_race=False, is_timer=False, is_pair=False, worker="", anomaly=anomaly)
+def test_a_test_fails_if_the_scenario_has_become_weaker(tmp_path: Path, original: str, later: str, need: str) -> None:
+    web = {"web": Program({"like": programs.read_then_write("likes"), "other": programs.increment})}
+    test = keep(tmp_path, Simulation(web, original).search(tmp_path), "lost_update")
+    with pytest.raises(QuorateError, match=f"the test needs {need},"):
+        Simulation(web, later).search(tmp_path, focus=test.focus)
+
+
+@pytest.mark.parametrize("need", ["clocks", "replicas", "check"])
+def test_a_test_fails_if_its_experiment_is_turned_off(tmp_path: Path, need: str) -> None:
+    focus = Focus(frozenset({"like"}), is_race=False, is_timer=False, is_pair=False, worker="", needs=[need])
     with pytest.raises(QuorateError, match=f"the test needs {need}"):
-        Simulation({"web": Program({"like": programs.increment})}, keys).search(tmp_path, focus=focus)
+        Simulation({"web": Program({"like": programs.increment})}, "later = false").search(tmp_path, focus=focus)

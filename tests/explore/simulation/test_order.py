@@ -89,12 +89,14 @@ def test_an_earlier_finding_is_tried_first_and_is_fixed_only_after_a_complete_se
         return Simulation({"web": Program({"book": book, "change": book, "sell": sell})}, "", is_recorded)
 
     buggy = application(programs.read_then_write("stock"))
-    found = [finding for finding in buggy.search(tmp_path).findings if finding.outcome.routes[0].endswith("sell")]
-    earlier.write(tmp_path / "saved/findings", list(map(earlier.EarlierFinding.of, found)))
+    first = buggy.search(tmp_path)
+    found = [finding for finding in first.findings if finding.outcome.routes[0].endswith("sell")]
+    described = scenario.load(tmp_path / "explore.toml", has_recording=is_recorded)
+    earlier.write(tmp_path / "saved/findings", earlier.findings_of(replace(first, findings=found), described))
     known = earlier.read(tmp_path / "saved/findings")
     again = buggy.search(tmp_path, earlier=known)
     assert again.outcomes[0].replay == found[0].outcome.replay
-    assert earlier.progress(known, again) == ([], [])
+    assert earlier.progress(known, again, described) == ([], [])
 
     async def sell_atomically(process: Process) -> None:
         await process.get("stock")
@@ -102,18 +104,21 @@ def test_an_earlier_finding_is_tried_first_and_is_fixed_only_after_a_complete_se
 
     fixed = application(sell_atomically).search(tmp_path, earlier=known)
     assert fixed.outcomes[0].routes == found[0].outcome.routes
-    assert earlier.progress(known, fixed) == (known, [])
-    assert earlier.progress(known, replace(fixed, untried=1)) == ([], known)
-    assert earlier.progress(known, fixed, "other settings") == ([], [])
-    assert earlier.progress([known[0]._replace(is_timer=True)], fixed) == ([], [])
+    assert earlier.progress(known, fixed, described) == (known, [])
+    unnumbered = [finding._replace(number=0) for finding in known]
+    assert earlier.progress(known, replace(fixed, untried=1), described) == ([], unnumbered)
+    assert earlier.progress(known, fixed, replace(described, races=False)) == ([], [])
+    assert earlier.progress([known[0]._replace(is_timer=True)], fixed, described) == ([], [])
 
 
-def test_a_finding_of_two_routes_is_not_fixed_by_a_change_in_one(tmp_path: Path) -> None:
+def test_a_finding_of_two_routes_is_fixed_only_in_the_route_that_has_changed(tmp_path: Path) -> None:
     routes = {"pay": programs.write_twice, "refund": programs.write_twice}
-    [finding] = Simulation({"web": Program(routes)}, "races = false").search(tmp_path).findings
-    routes[finding.outcome.routes[0]] = programs.increment
-    again = Simulation({"web": Program(routes)}, "races = false").search(tmp_path)
-    assert earlier.progress([earlier.EarlierFinding.of(finding)], again) == ([], [])
+    first = Simulation({"web": Program(routes)}, "races = false").search(tmp_path)
+    again = Simulation({"web": Program(routes | {"pay": programs.increment})}, "races = false").search(tmp_path)
+    described = scenario.load(tmp_path / "explore.toml")
+    [fixed], untested = earlier.progress(earlier.findings_of(first, described), again, described)
+    assert (len(first.findings), fixed.routes, untested) == (1, ["pay"], [])
+    assert fixed.title.endswith(" in pay")
 
 
 def test_ignoring_data_changes_the_settings_under_which_a_finding_counts_as_fixed(tmp_path: Path) -> None:

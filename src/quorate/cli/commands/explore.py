@@ -80,7 +80,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--host-network", action="store_true", help="run without isolation, so that your own servers can be reached")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
     add("--recipe", metavar="NAME", help="print the recipe that a finding names, with code in Python and for Spring")
-    add("--keep", metavar="N", type=int, help="save finding N of the latest search as a regression test")
+    add("--keep", metavar="N", type=int, help="save finding N of the latest search as regression tests")
     add("--test", metavar="FILE", help="run a test that --keep has saved, which fails while its bug exists")
     add("--shard", metavar="N/COUNT", default="1/1", help="run one share of the search, such as 2/8")
     add("--baseline", metavar="FILE", help="accept the known findings in this file, so that only new ones fail")
@@ -117,10 +117,9 @@ def run(arguments: argparse.Namespace) -> int:
         sys.stdout.write(recipes.render(arguments.recipe) + "\n")
         return 0
     if arguments.keep is not None:
-        saved = kept.write(Path(arguments.scenario), arguments.keep)
-        report(
-            f"saved {saved}. Run it with pytest, or with: {shlex.join(['quorate', 'explore', '--test', str(saved)])}"
-        )
+        for saved in kept.write(Path(arguments.scenario), arguments.keep):
+            command = shlex.join(["quorate", "explore", "--test", str(saved)])
+            report(f"saved {saved}. Run it with pytest, or with: {command}")
         return 0
     test = kept.read(Path(arguments.test)) if arguments.test else None
     arguments.scenario = str(test.scenario) if test else arguments.scenario
@@ -230,7 +229,7 @@ def _search(
     result = masked(search.result, search.secrets)
     _write_reports(arguments, result)
     if findings_file:
-        _keep_findings(findings_file, options.earlier, result, earlier.settings_of(scenario))
+        _keep_findings(findings_file, options.earlier, result, scenario)
     if findings_file and result.findings:
         report(f"to keep a finding as a test: {shlex.join(['quorate', 'explore', arguments.scenario, '--keep', '1'])}")
     terminal.finish(result)
@@ -252,13 +251,12 @@ def _search(
     return exit_status(result, allows_partial=arguments.allow_partial)
 
 
-def _keep_findings(path: Path, known: Sequence[earlier.EarlierFinding], result: Result, settings: str) -> None:
-    fixed, untested = earlier.progress(known, result, settings)
+def _keep_findings(path: Path, known: Sequence[earlier.EarlierFinding], result: Result, scenario: Scenario) -> None:
+    fixed, untested = earlier.progress(known, result, scenario)
     for finding in fixed:
         report(f"fixed since the previous search: {finding.title}")
     try:
-        found = [earlier.EarlierFinding.of(finding, settings, result.findings) for finding in result.findings]
-        earlier.write(path, [*found, *untested])
+        earlier.write(path, [*earlier.findings_of(result, scenario), *untested])
     except OSError as error:
         report(f"cannot save {path} ({error.strerror}), so the next search will not begin with these findings")
 

@@ -6,24 +6,16 @@ an id.
 """
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from quorate.explore.application.workload import Later
-from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import route_of
 from quorate.explore.run.experiment import Experiment
 from quorate.explore.scenario import Scenario
 
 _DIGITS: Final = 4
-_IN_SEQUENCE: Final = (
-    Anomaly.REORDERED_RECORDS,
-    Anomaly.REORDERED_REQUESTS,
-    Anomaly.REPLICA_LAG,
-    Anomaly.LOST_REDIS_WRITE,
-    Anomaly.OLD_MASTER,
-)
-"""The anomalies that are found without races, although they may take two actions."""
+LIVE_CLOCKS: Final = "clocks"
 
 
 def case_id(names: Sequence[str]) -> str:
@@ -33,6 +25,20 @@ def case_id(names: Sequence[str]) -> str:
 
 def routes_of(experiment: Experiment) -> list[str]:
     return [route_of(task) for task in [*experiment.schedule, experiment.competitor] if task and isinstance(task, str)]
+
+
+def settings_in_use(scenario: Scenario, routes: Collection[str]) -> set[str]:
+    """Return the settings without which a search of some routes would try less, or notice less."""
+    settings = {
+        "races": scenario.races,
+        "later": scenario.later,
+        "check": scenario.check,
+        "replicas": scenario.replicas,
+        "retry": any(map(scenario.retries, routes)),
+        "unordered": any(map(scenario.sender_of, routes)),
+        **{f"two copies of {app.name}": not app.one_copy for app in scenario.apps},
+    }
+    return {name for name, value in settings.items() if value}
 
 
 class Focus(NamedTuple):
@@ -45,22 +51,8 @@ class Focus(NamedTuple):
     """Whether the finding needed two recorded requests that work on the same data."""
     worker: str
     """The app whose background work got the fault, if any."""
-    anomaly: Anomaly | None = None
-
-    def lacks(self, scenario: Scenario, *, has_live_clocks: bool) -> str:
-        """Return what the finding's experiment needs and this search does not have, or an empty string."""
-        is_lease = self.anomaly is Anomaly.EXPIRED_LEASE
-        if (is_lease or (self.is_race and self.anomaly not in _IN_SEQUENCE)) and not scenario.races:
-            return "races, but the scenario has races = false"
-        if is_lease and not has_live_clocks:
-            return (
-                "clocks that move without a restart. Install a C compiler, and omit --real-restarts and later = false"
-            )
-        if self.anomaly is Anomaly.REPLICA_LAG and not scenario.replicas:
-            return "a replica, but the scenario has no replicas"
-        if self.anomaly is Anomaly.REORDERED_REQUESTS and not all(map(scenario.sender_of, self.routes)):
-            return "another order of its requests, but the scenario does not list them in unordered"
-        return ""
+    needs: Collection[str] = ()
+    """The ``settings_in_use`` in the search that made the finding, and ``LIVE_CLOCKS`` if a lease has ended."""
 
     def has(self, experiment: Experiment) -> bool:
         kind = experiment.has_race, isinstance(experiment.schedule[-1], Later)

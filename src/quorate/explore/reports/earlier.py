@@ -4,14 +4,18 @@ import hashlib
 import json
 import os
 import tempfile
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate import formats
 from quorate.common import user_files
 from quorate.errors import ConfigError, UsageError
+from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result, Verdict
+from quorate.explore.plan.selection import LIVE_CLOCKS, settings_in_use
 from quorate.explore.reports import text
 from quorate.explore.scenario import Scenario
 
@@ -19,7 +23,7 @@ _RIGHT: Final = (Verdict.PASSED, Verdict.RECOVERED, Verdict.EQUIVALENT, Verdict.
 
 
 class EarlierFinding(NamedTuple):
-    """A finding of an earlier search."""
+    """A finding of an earlier search, in one set of routes. A fix may reach only some of a finding's routes."""
 
     id: str
     """The argument of ``--replay``."""
@@ -27,39 +31,20 @@ class EarlierFinding(NamedTuple):
     routes: Sequence[str]
     is_race: bool
     is_timer: bool
-    other_routes: Sequence[Sequence[str]] = ()
-    """The routes of its other experiments."""
+    number: int = 0
+    """The finding's number in the latest search, or 0 if that has not found it."""
     settings: str = ""
     """The ``settings_of`` its scenario."""
     anomaly: str = ""
     worker: str = ""
     """The app in whose background work the fault was injected."""
+    needs: Sequence[str] = ()
+    """See ``Focus.needs``."""
     other_anomalies: Sequence[str] = ()
     other_data: Sequence[str] = ()
     """The anomalies and the damaged resources that only the search's other findings had in the same routes."""
     own_data: Sequence[str] = ()
     """The resources that only this finding has damaged there."""
-
-    @classmethod
-    def of(cls, finding: Finding, settings: str = "", findings: Sequence[Finding] = ()) -> EarlierFinding:
-        outcome, own = finding.outcome, finding.outcomes
-        wrong = [other for found in findings for other in found.outcomes]
-        beside = [other for other in wrong if (set(other.routes), other.race) == (set(outcome.routes), outcome.race)]
-        is_in_background = any(event.fault and not event.request for event in outcome.events)
-        return cls(
-            _id_of(outcome),
-            text.title(finding),
-            sorted(outcome.routes),
-            outcome.race,
-            bool(outcome.when),
-            sorted({tuple(sorted(other.routes)) for other in finding.others}),
-            settings,
-            _anomaly_of(outcome),
-            outcome.app if is_in_background else "",
-            sorted(set(map(_anomaly_of, beside)) - set(map(_anomaly_of, own))),
-            sorted(_damaged(beside) - _damaged(own)),
-            sorted(_damaged(own) - _damaged(other for other in beside if other not in own)),
-        )
 
     def is_other_bug(self, outcome: ExperimentOutcome) -> bool:
         """Return whether a wrong outcome is like one that the search reported separately from this finding."""
@@ -90,18 +75,54 @@ def settings_of(scenario: Scenario) -> str:
     return hashlib.sha256(repr((tested, one_copy, scenario.ignore, scenario.check)).encode()).hexdigest()[:8]
 
 
-def progress(earlier: Sequence[EarlierFinding], result: Result, settings: str = "") -> Progress:
+def findings_of(result: Result, scenario: Scenario) -> list[EarlierFinding]:
+    """Split each finding by its routes. The parts that the report shows come first."""
+    shown, others = [], []
+    for finding in result.findings:
+        parts = defaultdict(list)
+        for outcome in finding.outcomes:
+            parts[frozenset(outcome.routes), outcome.race, bool(outcome.when)].append(outcome)
+        first, *rest = (_describe(outcomes, finding, result, scenario) for outcomes in parts.values())
+        shown.append(first)
+        others += rest
+    return shown + others
+
+
+def _describe(part: list[ExperimentOutcome], finding: Finding, result: Result, scenario: Scenario) -> EarlierFinding:
+    outcome, own = part[0], finding.outcomes
+    wrong = [other for found in result.findings for other in found.outcomes]
+    beside = [other for other in wrong if (set(other.routes), other.race) == (set(outcome.routes), outcome.race)]
+    is_in_background = any(event.fault and not event.request for event in outcome.events)
+    senders = [app for app in scenario.apps if any(app.name == other.app for other in part)]
+    needs = settings_in_use(replace(scenario, apps=senders), outcome.routes)
+    needs |= {LIVE_CLOCKS} if outcome.cause.anomaly is Anomaly.EXPIRED_LEASE else set()
+    return EarlierFinding(
+        _id_of(outcome),
+        text.title(Finding(finding.number, outcome, part[1:])),
+        sorted(outcome.routes),
+        outcome.race,
+        bool(outcome.when),
+        finding.number,
+        settings_of(scenario),
+        _anomaly_of(outcome),
+        outcome.app if is_in_background else "",
+        sorted(needs),
+        sorted(set(map(_anomaly_of, beside)) - set(map(_anomaly_of, own))),
+        sorted(_damaged(beside) - _damaged(own)),
+        sorted(_damaged(own) - _damaged(other for other in beside if other not in own)),
+    )
+
+
+def progress(earlier: Sequence[EarlierFinding], result: Result, scenario: Scenario) -> Progress:
     """Sort the earlier findings. One is fixed only if an equally strict, complete search finds its routes right."""
-    fixed, untested = [], []
+    fixed, untested, settings = [], [], settings_of(scenario)
     for finding in earlier:
         related = [outcome for outcome in result.outcomes if finding.is_about(outcome.routes, is_race=outcome.race)]
         is_tested = settings == finding.settings and any(bool(outcome.when) == finding.is_timer for outcome in related)
-        others = [sorted(routes) for routes in finding.other_routes]
-        related += [each for each in result.outcomes if each.race == finding.is_race and sorted(each.routes) in others]
         if is_tested and result.is_complete and all(outcome.verdict in _RIGHT for outcome in related):
             fixed.append(finding)
         elif not result.is_complete and not any(outcome.verdict is Verdict.WRONG for outcome in related):
-            untested.append(finding)
+            untested.append(finding._replace(number=0))
     return Progress(fixed, untested)
 
 
