@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from quorate.cluster.services.database import CREATION, DATA, NEW
-from quorate.testing.members import Service, SharedState
+from quorate.testing.members import Member, Service, SharedState
 from quorate.testing.specs import DatabaseSpec
 from quorate.testing.urls import server_url
 
@@ -21,6 +21,11 @@ class DatabaseService(Service):
         super().__init__(service_set)
         self._schema_accounts: set[str] = set()
         """The roles or users that the schema has created. They outlive its database, but it creates them again."""
+
+    @property
+    def leader(self) -> Member:
+        """The server, also while it is down."""
+        return self.members[0] if len(self.members) == 1 else super().leader
 
     @property
     def url(self) -> str:

@@ -20,8 +20,9 @@ _ROLL_BACK: Final = (
 _RECREATE: Final = r"""
 select format('drop database %I with (force)', datname) from pg_database where not datistemplate \gexec
 -- Since version 15, the default strategy writes the whole template to the log, which is slower.
-select format('create database %I template template0', :'name')
-    || case when :SERVER_VERSION_NUM >= 150000 then ' strategy file_copy' else '' end \gexec
+select distinct format('create database %I template template0', name)
+    || case when :SERVER_VERSION_NUM >= 150000 then ' strategy file_copy' else '' end
+from (values (:'name'), ('postgres')) as databases (name) \gexec
 """
 _REMAINS: Final = """
 select datname, datallowconn, datconnlimit, datacl from pg_database order by 1;

@@ -86,6 +86,9 @@ class Document:
         self._project = project
         self.services: dict[str, Definition] = {}
         self.shared_files: dict[tuple[str, str], Mount] = {}
+        for name in "COMPOSE_ENV_FILES", "COMPOSE_DISABLE_ENV_FILE":
+            if environ.get(name, "").lower() not in ("", "0", "false"):
+                raise UsageError(f"{name} is not supported, because only .env is read; unset it")
         scope = self._scope(paths[0].parent, [], _Scope(paths[0].parent, environ), Origin(str(paths[0])))
         self.profiles = set(re.findall(r"[^,\s]+", scope.variables.get("COMPOSE_PROFILES", "")))
         contents = [(content, path) for path in paths for content in self._read(path, scope, Origin("--compose"))]

@@ -12,7 +12,7 @@ from tests.support.compose_cases import CASES, Files, from_file, inline
 from quorate.cluster.compose.container import Container
 from quorate.cluster.compose.document import Document, default_files
 from quorate.cluster.compose.files import Project
-from quorate.errors import ConfigError
+from quorate.errors import ConfigError, UsageError
 from quorate.runtime.net.container import ContainerNetwork
 
 ANSWERS = json.loads(compose_cases.ANSWERS.read_bytes())
@@ -60,3 +60,12 @@ def test_a_project_is_read_as_docker_compose_reads_it(name: str) -> None:
 def test_a_refusal_names_the_line_and_the_cause(files: Files, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         read(files)
+
+
+@pytest.mark.parametrize(("name", "value"), [("COMPOSE_ENV_FILES", "other.env"), ("COMPOSE_DISABLE_ENV_FILE", "1")])
+def test_a_variable_that_replaces_the_env_file_is_refused(
+    name: str, value: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(name, value)
+    with pytest.raises(UsageError, match=f"{name} is not supported"):
+        read({"compose.yaml": inline("secret")})

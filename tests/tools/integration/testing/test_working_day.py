@@ -222,6 +222,15 @@ def test_a_reset_runs_the_init_files_again(tmp_path: Path) -> None:
             assert database.execute("table wallet").fetchall() == [(5,)]
 
 
+def test_a_postgres_container_has_its_maintenance_database_after_a_crash_and_a_reset() -> None:
+    with PostgresContainer(driver=None) as container:
+        container.cluster.postgres.leader.kill()
+        container.cluster.postgres.leader.start()
+        container.cluster.reset()
+        with psycopg.connect(container.get_connection_url(), dbname="postgres") as database:
+            assert database.execute("select current_database()").fetchall() == [("postgres",)]
+
+
 def test_a_redis_container() -> None:
     (port,) = free_ports(1)
     container = RedisContainer(password="secret").with_bind_ports(6379, port)
