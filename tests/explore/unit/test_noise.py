@@ -1,12 +1,13 @@
 """A value is masked only if fault-free runs disagree about it, and then as narrowly as possible."""
 
+import time
 from dataclasses import replace
 
 import pytest
 from tests.explore.support.observations import A, B, C, D, key, row, run, signature, trained
 
 from quorate.explore.common.data import DataEntry, EntryKind, Observation
-from quorate.explore.judge.noise import Noise
+from quorate.explore.judge.noise import Noise, stored_times
 from quorate.explore.services.messages import call
 
 NEW, PAID = row("orders", id=1, paid=0), row("orders", id=1, paid=1)
@@ -66,6 +67,21 @@ def test_random_fields_and_names_are_learned() -> None:
     checker = trained([], [run("add", key(f"cart:{token}", token=token, items=1)) for token in ("xQz", "pLm")])
     assert signature(checker, run("add", key("cart:abc", token="abc", items=2))) == "changed cart:<id>.items"
     assert any("cart:<id>.token" in locations for locations in checker.noise.not_compared.values())
+
+
+def test_the_references_to_a_masked_id_of_the_seed_are_still_checked() -> None:
+    noise = trained([row("users", id=A)], [run("pick", row("picks", id=1, user=user)) for user in (A, B)]).noise
+    assert [value.text for value in noise.hidden_values(row("picks", id=1, user=A))] == [A]
+
+
+def test_a_stored_time_without_a_zone_may_be_local_or_in_utc(monkeypatch: pytest.MonkeyPatch) -> None:
+    try:
+        with monkeypatch.context() as patch:
+            patch.setenv("TZ", "CST-8")
+            time.tzset()
+            assert stored_times([row("jobs", id=1, due="2030-01-01 08:00")]) == {1893456000, 1893456000 + 8 * 3600}
+    finally:
+        time.tzset()
 
 
 def test_a_varying_number_of_rows_is_not_noise() -> None:

@@ -202,6 +202,16 @@ def test_only_the_cache_of_a_safe_request_may_be_filled_twice() -> None:
     assert excuses(checker, twice) is None
 
 
+@pytest.mark.parametrize(("is_guessed", "tolerance"), [(False, Tolerance.CACHE), (True, Tolerance.POSSIBLE_CACHE)])
+def test_a_guessed_cache_stays_a_guess_after_mere_reads_and_in_another_case(
+    is_guessed: bool, tolerance: Tolerance
+) -> None:
+    reads = [answer(200)._replace(is_safe=True)]
+    checker = trained([NEW], [Observation(reads, [NEW, PRICE])])
+    checker.noise.adopt(cached(run("pay", PAID), is_guessed=is_guessed).noise)
+    assert excuses(checker, Observation(reads, [NEW])) == [tolerance]
+
+
 def test_fault_free_runs_may_differ_in_their_number_of_signals() -> None:
     sent = [publication("paid", "1"), publication("jobs", "", is_signal=True)]
     assert PAY.noise.uneven(sent, sent * 2) == {"paid": (1, 2)}
