@@ -26,7 +26,7 @@ store = CachePersistenceLayer(url=os.environ["REDIS_URL"], ssl=False)
     data_keyword_argument="order", persistence_store=store, config=IdempotencyConfig(lambda_context=Deadline())
 )
 def pay(order):
-    key = order["key"] if os.environ.get("FIXED") else None
+    key = order["key"] if os.environ.get("FIXED") == "1" else None
     with psycopg.connect(os.environ["DATABASE_URL"]) as db:
         db.execute("INSERT INTO charges (key, amount) VALUES (%s, 10) ON CONFLICT DO NOTHING", [key])
     return {"amount": 10}
