@@ -45,6 +45,7 @@ def test_sql(statement: str, other: str, conflicts: bool) -> None:
         ('UPDATE users SET (age, "Name") = (1, 2)', True),
         ("UPDATE users SET age = (SELECT 1 WHERE a = b), name=-1", True),
         ("INSERT INTO users VALUES (1) ON CONFLICT (id) DO UPDATE SET name = 'b'", True),
+        ("DELETE FROM users", True),
         ("UPDATE users SET nick = name WHERE name = 'a'", False),
     ],
 )
