@@ -75,12 +75,36 @@ def test_a_start_that_waits_has_raced_only_if_a_job_would_wait_there(
                 await lock(sql, 1)
                 await sql("UPDATE stock SET sold = 1 WHERE id = 2")
 
+    async def watch(process: Process) -> None:
+        await process.sql("SELECT sold FROM stock WHERE id = 2 FOR UPDATE")
+
     apps = {"web": Program({"order": enqueue})}
     apps[app] = apps.get(app, Program())._replace(background=programs.polling(sell).background, before_listening=join)
+    apps["watcher"] = programs.polling(watch)  # Its poll waits for the paused job too, but it is no second copy.
     result = Simulation(apps, "later = false", schema=SCHEMA).search(tmp_path)
     races = [outcome for outcome in result.outcomes if outcome.race and not outcome.has_competitor]
     verdicts = {outcome.verdict for outcome in races if outcome.point.startswith(f"{app}: postgres COMMIT")}
     assert verdicts == {Verdict.PASSED if is_like_the_job else Verdict.NOT_TESTED}
+
+
+def test_a_start_that_waits_like_a_job_does_not_stand_for_a_competing_action(tmp_path: Path) -> None:
+    async def join(process: Process) -> None:
+        async with process.transaction() as sql:
+            await lock(sql, 1)
+
+    async def enqueue(process: Process) -> None:
+        await process.sql(f"INSERT INTO stock VALUES (2, {int(process.time()) + 3600}) ON CONFLICT DO NOTHING")
+
+    async def expire(process: Process) -> None:
+        if await process.sql(f"SELECT id FROM stock WHERE id = 2 AND sold < {int(process.time())}"):
+            async with process.transaction() as sql:
+                await lock(sql, 1)
+                await sql("DELETE FROM stock WHERE id = 2")
+
+    web = Program({"order": enqueue}, programs.polling(expire).background, before_listening=join)
+    outcomes = Simulation({"web": web}, "quiet = 0.6", schema=SCHEMA).search(tmp_path, real_restarts=True).outcomes
+    races = [outcome for outcome in outcomes if outcome.has_competitor and outcome.when and "COMMIT" in outcome.point]
+    assert {race.verdict for race in races} == {Verdict.NOT_TESTED}
 
 
 def test_a_table_that_only_seems_to_hold_locks_does_not_pass_in_silence(tmp_path: Path) -> None:
