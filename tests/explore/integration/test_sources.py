@@ -209,6 +209,7 @@ def test_django_tests_share_the_temporary_database_and_never_use_the_developers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", path_with_postgres())
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-W error::pytest.PytestDeprecationWarning")
     scenario = write_project(tmp_path, DJANGO_PROJECT)
     assert "1 of 1 routes have written, in 2 requests" in explore(scenario, 0, "--init", "--yes", VIRTUAL_ENV="active")
     assert (tmp_path / "passed").exists()

@@ -185,12 +185,14 @@ def _allowed(host: str) -> str:
 
 
 class _DjangoFixtures:
+    @staticmethod
     @pytest.fixture(scope="session")
-    def django_db_setup(self) -> None:
+    def django_db_setup() -> None:
         """Create no test database, because the tests must share the app's."""
 
+    @staticmethod
     @pytest.fixture(scope="session", autouse=True)
-    def quorate_commits(self, django_db_setup: None, django_db_blocker: Any) -> None:
+    def quorate_commits(django_db_setup: None, django_db_blocker: Any) -> None:
         """Let the tests commit. This follows ``django_db_setup``, with which a project may choose another database."""
         from django.db import connections
 
