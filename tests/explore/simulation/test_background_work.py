@@ -211,3 +211,22 @@ def test_the_first_refusal_in_a_worker_hits_the_work_of_its_job(tmp_path: Path) 
     apps = {"web": Program({"order": programs.enqueue}), "worker": programs.polling(claim_then_ship)}
     faults = [(outcome.fault, outcome.point) for outcome in Simulation(apps, "races = false").search(tmp_path).outcomes]
     assert faults[0] == ("refusal", "worker: redis SET parcel")
+
+
+def test_a_late_worker_is_found_although_its_claim_holds_no_time(tmp_path: Path) -> None:
+    async def work(process: Process) -> None:
+        checks = 0
+        while True:
+            with suppress(ConnectionError):
+                job = await process.get("job")
+                checks = checks + 1 if job == "running" else 0
+                if job == "waiting" or checks > 30:
+                    await process.set(job="running")
+                    await process.increment("parcels")
+                    await process.take("job")
+            await process.sleep(1)
+
+    apps = {"web": Program({"order": programs.enqueue}), "worker": Program(background=work)}
+    outcomes = Simulation(apps).search(tmp_path).outcomes
+    pauses = [each for each in outcomes if each.fault == "long pause" and each.point == "worker: redis INCR parcels"]
+    assert [pause.verdict for pause in pauses] == [Verdict.WRONG]

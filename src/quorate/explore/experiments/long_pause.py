@@ -45,7 +45,7 @@ class LongPause(ExperimentKind):
             for step, claims in _writes_under_lease(workload, name, app).items() if app.has_second_copy else ():
                 pause = Experiment(workload.schedule, LONG_PAUSE, step, "", (name,), workload.footprint)
                 if not step.in_request:
-                    yield pause._replace(related=(claims[0],))  # The second worker may take over the same job.
+                    yield pause._replace(related=tuple(claims))  # The second worker may take over the same job.
                 locks = [claim for claim in claims if claim.in_request or not _takes_job(claim, workload)]
                 for other in surroundings.competitors:
                     shared = [lock for lock in locks if any(_is_same_data(lock, effect) for effect in other.effects)]
@@ -143,6 +143,8 @@ async def _lease(claim: Step, run: Run) -> _Lease | None:
             return _Lease(assumption, is_on_server=bool(entry.ttl))
     # If the data has only the start of a lease, its length is a setting of the application.
     started = [entry for entry in claimed if any(abs(time - now) < waits.SLOW_TIMER for time in stored_times([entry]))]
+    if not started and not claim.in_request:
+        started = claimed  # A queue may store no time, and take back the jobs that stay silent between two checks.
     if started and not any(entry.ttl or (claim.in_request and _remaining(entry, now)) for entry in started):
         return _Lease(Assumption(Anomaly.EXPIRED_LEASE, min(map(stable_resource, started))), is_on_server=False)
     return None
