@@ -42,7 +42,10 @@ class Tolerance(Enum):
     ATTEMPTS = _GUESSED, "A job may keep a record of its attempts"
     MERGED_JOBS = _GUESSED, "Jobs that wait for a worker at the same time may be merged or skipped"
     QUEUE = _GUESSED, "Data that idle workers poll may belong to their queue, and all other data is right"
-    LIBRARY = _GUESSED, "Data that only a library writes may be a session or a log, and all other data is right"
+    LIBRARY = (
+        _GUESSED,
+        "Data that only a library or a timer writes may be a session or a log, and other data is right",
+    )
 
     def __init__(self, is_proven: bool, reason: str) -> None:
         self.is_proven = is_proven

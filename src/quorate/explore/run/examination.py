@@ -26,6 +26,7 @@ from quorate.explore.application.idle import now
 from quorate.explore.application.workload import Later, Point
 from quorate.explore.common import waits
 from quorate.explore.common.data import ActionResult, ChangeKind, Observation
+from quorate.explore.common.footprints import stable_name
 from quorate.explore.common.language import tr
 from quorate.explore.explain import library_data
 from quorate.explore.explain.anomalies import explain
@@ -93,6 +94,8 @@ class Examination:
     def __init__(self, runner: Runner, oracle: Oracle, experiment: Experiment, command: str, known: Known) -> None:
         self._known = known
         self._excuses_bookkeeping = False
+        self._timers_data: set[str] = set()
+        """The resources that no fault-free run changes, and that have begun to differ only during the recovery."""
         self._usual_events: Sequence[Event] = ()
         """The events of a fault-free run with their stacks, if those of the replay do not show who writes what."""
         self.experiment = experiment
@@ -189,10 +192,17 @@ class Examination:
     def _final_verdict(self) -> ExperimentOutcome:
         """Excuse the data of queues and libraries, if the run has ended without other damage.
 
-        That cannot be done before the recovery, because a job that is left in its queue may still run again.
+        That cannot be done before the recovery, because a job that is left in its queue may still run again. It then
+        damages the data that jobs change. Other new data may come from the later clock alone, so it is only a doubt.
         """
         if self._is_wrong():
             self._excuses_bookkeeping = True
+            late = self._compare(self._snapshots[-1]).difference
+            if late and not self._is_wrong():
+                del self._snapshots[:-1]  # The earlier states do not show this damage.
+                usual = set(map(stable_name, self.oracle.fault_free(self._runner, self.experiment).changed))
+                stored = {change.entry.resource for change in late.changes if not change.entry.kind.is_message}
+                self._timers_data = {resource for resource in stored if stable_name(resource) not in usual}
             self._excuses_bookkeeping = self._compare(self._snapshots[-1]).verdict is not Verdict.WRONG
         return self.verdict()
 
@@ -249,7 +259,7 @@ class Examination:
         difference = checker.compare(snapshot.observation).difference
         changes = difference.changes if difference else ()
         entries = [*self.oracle.noise.apply(snapshot.observation.data), *(change.entry for change in changes)]
-        library = library_data.without_frames([*events, *self._usual_events], entries)
+        library = library_data.without_frames([*events, *self._usual_events], entries) | self._timers_data
         queues = self.oracle.queues(runner, self.experiment, snapshot.observation.data)
         is_foreign = partial(library_data.is_foreign_script, runner.scenario.folder)
         if self.experiment.competitor and not library_data.is_library_queue(events, queues, is_foreign):
