@@ -1,6 +1,18 @@
 """Kills a program at a chosen step of its two-phase commit coordinator.
 
 The coordinator runs in the user's process and needs no cluster, so the supervisor's rules cannot reach it.
+
+A crash has these results, where ``NAME`` is the name of a participant:
+
+* ``NAME: prepare``: recovery rolls the transaction back after its timeout.
+* ``log: decide``: with ``before``, recovery rolls the transaction back after its timeout. With ``after``, recovery
+  commits it.
+* ``NAME: commit`` and ``NAME: rollback``: recovery commits or rolls back the remaining participants too.
+* ``NAME: one phase``: the transaction has only one participant. With ``after``, the transaction is committed. With
+  ``before``, it is not.
+
+Participants work in parallel, so the other participants may be at an earlier or a later step when the process is
+killed.
 """
 
 import asyncio

@@ -1,4 +1,32 @@
-"""Faults for single requests of a test cluster's clients."""
+"""Faults for single requests of a test cluster's clients.
+
+docs/testing/faults.md lists the actions, operations and selectors. The following details depend on the server.
+
+Redis:
+
+* The selector ``key`` also matches a channel, or a key that a script declares.
+* Rules do not affect the commands that sentinels and replicas send.
+* Clients connect through a small proxy, so ``CLIENT LIST`` shows a Unix socket, and ``CONFIG GET port`` returns 0.
+
+PostgreSQL:
+
+* In a pipeline, all statements up to the Sync message count as one request.
+* A list as reports print it, such as ``table="coupon,wallet"``, matches a request that has all of these names.
+* Calling one of the application's ``VOLATILE`` functions counts as a write. Quorate cannot see which tables a function
+  or a trigger uses.
+
+MySQL and MariaDB:
+
+* Rules assume that all tables support transactions.
+* A query with several statements counts as one request.
+* The action ``error`` does not apply to a statement whose parameters the client has streamed with
+  ``COM_STMT_SEND_LONG_DATA``.
+* ``CALL`` and the SQL command ``EXECUTE`` count as writes to unknown tables. So does a call to a stored function,
+  unless the function is declared with ``NO SQL`` or ``READS SQL DATA``. Add the rule before the client connects,
+  because the proxy looks up these declarations only for new connections, and only while a rule exists.
+* The proxy does not support TLS, so Connector/J may need ``allowPublicKeyRetrieval=true`` to log in to MySQL with a
+  password.
+"""
 
 from types import TracebackType
 from typing import Self, TypedDict, Unpack

@@ -6,6 +6,11 @@ server, which starts slowly: it is kept, and the next test gets a new database.
 A test may leave clients behind. These clients must not connect to a later test's cluster. Their own cluster must not
 stop too early either, because a librdkafka consumer that is garbage collected blocks until it has committed its offsets
 or its session has timed out.
+
+A database server is replaced if a test fails, injects a fault, leaves a client connected, or changes roles or settings.
+
+To save time, the next cluster may be started while an earlier test is still running. That cluster can therefore inherit
+environment variables that the earlier test has set.
 """
 
 import gc

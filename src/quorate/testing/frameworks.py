@@ -1,4 +1,9 @@
-"""The environment variables from which frameworks take the addresses of servers."""
+"""The environment variables from which frameworks take the addresses of servers.
+
+Eureka is configured through ``SPRING_APPLICATION_JSON``. If the user has set this variable, it is left unchanged, so
+the application must define the property ``eureka.client.service-url.defaultZone``. The property can have any value,
+because ``EUREKA_CLIENT_SERVICEURL_DEFAULTZONE`` overrides it.
+"""
 
 import os
 from collections.abc import Mapping

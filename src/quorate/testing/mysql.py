@@ -1,4 +1,21 @@
-"""The real MySQL or MariaDB server of a test cluster."""
+"""The real MySQL or MariaDB server of a test cluster.
+
+Quorate starts the product that the user asks for. If that product is missing, it stops with an error, even if the other
+one is installed. An existing data folder is always opened with the product that created it, with a warning if the user
+asked for the other. The first start takes several seconds longer, because it creates the system tables. They are cached
+in ``~/.cache/quorate/mysql``.
+
+For the host ``localhost``, the command-line clients and mysqlclient would use the Unix socket of the user's own server.
+These variables protect that server:
+
+* ``MYSQL_UNIX_PORT`` makes a connection to ``localhost`` fail.
+* ``MARIADB_HOME``, and ``MYSQL_HOME`` unless the user has set it, do the same if the system's my.cnf names a socket, as
+  Debian's does.
+* ``MYSQL_TEST_LOGIN_FILE`` keeps MySQL's clients from reading the logins in ``~/.mylogin.cnf``.
+
+Where possible, the accounts use the authentication method ``mysql_native_password``, because drivers accept it without
+TLS. MySQL 9 uses ``caching_sha2_password`` instead, which the JDBC driver by default refuses without TLS.
+"""
 
 import os
 from collections.abc import Collection

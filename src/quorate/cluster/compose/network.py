@@ -2,6 +2,10 @@
 
 All containers share one network, whatever ``networks`` says. Those that are not started have an address too, so that
 their names never reach this machine's resolver.
+
+By default, macOS has only one loopback address, ``127.0.0.1``. All members share it, so the containers' internal ports
+must be free on the machine too. Additional loopback addresses are needed if two containers use the same port, or if the
+file has several Kafka, ZooKeeper, Redis or Consul servers.
 """
 
 import re

@@ -10,6 +10,20 @@ always mount a finished configuration. Two rules keep the subset small:
 * Outside a condition, no command may fail. So ``set -e`` changes nothing.
 * A command that is not evaluated is assumed to succeed, so ``&&`` continues. Nothing else may use its status, and
   its output may only go to the log.
+
+The subset has these parts:
+
+* Words: quotes, ``$NAME``, ``${NAME:-text}``, ``$1``, ``"$@"`` and ``$(command)``.
+* Structure: ``if``, ``for``, functions, braces, lists, pipes, ``<``, ``>``, ``>>`` and here-documents.
+* The shell: ``export``, ``local``, ``unset``, ``cd``, ``.``, ``sh``, ``exec``, ``exit 0``, ``set -eux``, and tests with
+  ``-f``, ``-n``, ``-z``, ``=`` and ``!=``.
+* Text: plain ``echo``, ``printf`` with ``%s``, ``cat``, ``envsubst``, ``tr A B``, ``awk '{print $1}'``, and ``sed``
+  with one simple ``s`` or ``d`` command.
+* Files and names: ``cp A B``, ``rm -f``, ``touch``, ``hostname`` and ``getent hosts``.
+* Tools: ``kafka-topics --create``, Kafka's SCRAM users, and ``psql`` in init files.
+
+Commands such as ``chmod``, ``mkdir``, ``sleep`` and ``apt-get`` are skipped, and so are loops that wait for another
+container.
 """
 
 import posixpath

@@ -1,4 +1,7 @@
-"""Turns the settings of a Kafka node into a member, whichever image they come from."""
+"""Turns the settings of a Kafka node into a member, whichever image they come from.
+
+A broker also accepts old test certificates that use SHA-1 or short keys.
+"""
 
 import re
 from collections.abc import Collection, Mapping, Sequence

@@ -1,4 +1,7 @@
-"""Eureka's images, and the projects that build their own server with Spring Cloud."""
+"""Eureka's images, and the projects that build their own server with Spring Cloud.
+
+If Quorate cannot evaluate a project's configuration, it leaves the service out, with a warning.
+"""
 
 import re
 from collections.abc import Sequence

@@ -1,6 +1,20 @@
 """The images of MySQL and MariaDB: the official ones and Bitnami's.
 
 Quorate runs the server that is installed on this machine.
+
+It reads these parts of the container:
+
+* The variables ``MYSQL_ROOT_PASSWORD``, ``MYSQL_ALLOW_EMPTY_PASSWORD``, ``MYSQL_RANDOM_ROOT_PASSWORD``,
+  ``MYSQL_DATABASE``, ``MYSQL_USER`` and ``MYSQL_PASSWORD``, including their ``MARIADB_`` and ``_FILE`` forms. It also
+  reads ``TZ``.
+* The options in ``command``, and mounted ``.cnf`` files. Settings that the installed version does not support cause a
+  warning.
+* The init files in ``/docker-entrypoint-initdb.d``: ``.sql``, ``.sql.gz`` and simple ``.sh`` files. They may use
+  ``DELIMITER`` and ``USE``, but no other commands of the ``mysql`` client, such as ``SOURCE``. They need
+  ``--compose-allow programs``, because they run as the root account, which can write files.
+
+If the compose file does not set ``MYSQL_DATABASE``, the application is given the first database that an init file
+selects with ``USE``.
 """
 
 import functools

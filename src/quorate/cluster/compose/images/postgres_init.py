@@ -10,6 +10,10 @@ An init file could do that in two ways:
   this module splits a file differently from psql, the result is a syntax error and never a meta-command.
 
 Each statement stays on its line, so that an error reports the line number in the user's file.
+
+The files may still switch databases with ``\c``, and create roles with simple statements such as
+``CREATE ROLE app LOGIN PASSWORD 'secret'``. The attributes ``SUPERUSER``, ``CREATEROLE`` and ``REPLICATION`` are
+removed from these statements.
 """
 
 import re
