@@ -193,6 +193,19 @@ class Scenario:
         """Return the item of ``unordered`` that matches an action or a route, or an empty string."""
         return next((pattern for pattern in self.unordered if _matches(name, [pattern])), "")
 
+    def settings_in_use(self, routes: Collection[str]) -> set[str]:
+        """Return the settings without which a search of some routes would try less, or notice less."""
+        settings = {
+            "races": self.races,
+            "later": self.later,
+            "check": self.check,
+            "replicas": self.replicas,
+            "retry": any(map(self.retries, routes)),
+            "unordered": any(map(self.sender_of, routes)),
+            **{f"two copies of {app.name}": not app.one_copy for app in self.apps},
+        }
+        return {name for name, value in settings.items() if value}
+
 
 def _matches(name: str, patterns: Collection[str]) -> bool:
     return any(fnmatchcase(name.replace("*", "{id}"), pattern) for pattern in patterns)

@@ -23,7 +23,7 @@ from quorate.explore.explain.known_findings import Known
 from quorate.explore.learn import survey
 from quorate.explore.learn.runners import Runners
 from quorate.explore.learn.survey import Survey
-from quorate.explore.plan.selection import LIVE_CLOCKS, Focus, Selection, settings_in_use
+from quorate.explore.plan.selection import Focus, Selection
 from quorate.explore.reports import coverage
 from quorate.explore.reports.earlier import EarlierFinding
 from quorate.explore.reports.events import SearchEvent, StageStarted
@@ -207,12 +207,12 @@ class Search:
                 f"the test needs {' and '.join(missing)}, but the scenario sends no such request that succeeds and "
                 "uses the data. If a route or an action has a new name, change it in the test's file"
             )
-        if lacking := sorted({*focus.needs} - settings_in_use(self._scenario, focus.routes) - {LIVE_CLOCKS}):
+        if lacking := sorted({*focus.needs} - self._scenario.settings_in_use(focus.routes) - {"clocks"}):
             raise QuorateError(
                 f"the test needs {' and '.join(lacking)}, as in the scenario in which its finding was made. Change the "
                 "scenario. If the bug does not depend on such a setting, delete it from needs in the test's file"
             )
-        if LIVE_CLOCKS in focus.needs and not has_live_clocks:
+        if "clocks" in focus.needs and not has_live_clocks:
             raise QuorateError(
                 "the test needs clocks that move without a restart. Install a C compiler, and omit --real-restarts"
             )

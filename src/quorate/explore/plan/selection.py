@@ -12,10 +12,8 @@ from typing import Final, NamedTuple
 from quorate.explore.application.workload import Later
 from quorate.explore.explain.findings import route_of
 from quorate.explore.run.experiment import Experiment
-from quorate.explore.scenario import Scenario
 
 _DIGITS: Final = 4
-LIVE_CLOCKS: Final = "clocks"
 
 
 def case_id(names: Sequence[str]) -> str:
@@ -25,20 +23,6 @@ def case_id(names: Sequence[str]) -> str:
 
 def routes_of(experiment: Experiment) -> list[str]:
     return [route_of(task) for task in [*experiment.schedule, experiment.competitor] if task and isinstance(task, str)]
-
-
-def settings_in_use(scenario: Scenario, routes: Collection[str]) -> set[str]:
-    """Return the settings without which a search of some routes would try less, or notice less."""
-    settings = {
-        "races": scenario.races,
-        "later": scenario.later,
-        "check": scenario.check,
-        "replicas": scenario.replicas,
-        "retry": any(map(scenario.retries, routes)),
-        "unordered": any(map(scenario.sender_of, routes)),
-        **{f"two copies of {app.name}": not app.one_copy for app in scenario.apps},
-    }
-    return {name for name, value in settings.items() if value}
 
 
 class Focus(NamedTuple):
@@ -52,7 +36,7 @@ class Focus(NamedTuple):
     worker: str
     """The app whose background work got the fault, if any."""
     needs: Collection[str] = ()
-    """The ``settings_in_use`` in the search that made the finding, and ``LIVE_CLOCKS`` if a lease has ended."""
+    """The ``Scenario.settings_in_use`` of the finding's search, and "clocks" if a lease has ended."""
 
     def has(self, experiment: Experiment) -> bool:
         kind = experiment.has_race, isinstance(experiment.schedule[-1], Later)

@@ -15,7 +15,6 @@ from quorate.common import user_files
 from quorate.errors import ConfigError, UsageError
 from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import ExperimentOutcome, Finding, Result, Verdict
-from quorate.explore.plan.selection import LIVE_CLOCKS, settings_in_use
 from quorate.explore.reports import text
 from quorate.explore.scenario import Scenario
 
@@ -94,8 +93,8 @@ def _describe(part: list[ExperimentOutcome], finding: Finding, result: Result, s
     beside = [other for other in wrong if (set(other.routes), other.race) == (set(outcome.routes), outcome.race)]
     is_in_background = any(event.fault and not event.request for event in outcome.events)
     senders = [app for app in scenario.apps if any(app.name == other.app for other in part)]
-    needs = settings_in_use(replace(scenario, apps=senders), outcome.routes)
-    needs |= {LIVE_CLOCKS} if outcome.cause.anomaly is Anomaly.EXPIRED_LEASE else set()
+    needs = replace(scenario, apps=senders).settings_in_use(outcome.routes)
+    needs |= {"clocks"} if outcome.cause.anomaly is Anomaly.EXPIRED_LEASE else set()
     return EarlierFinding(
         _id_of(outcome),
         text.title(Finding(finding.number, outcome, part[1:])),
