@@ -32,6 +32,8 @@ class _Lease(NamedTuple):
     assumption: Assumption
     is_on_server: bool
     """Whether only its server's clock can end it."""
+    pause: int = waits.LEASE
+    """The seconds after which it has ended, whichever of its times is the lease's."""
 
 
 class LongPause(ExperimentKind):
@@ -55,19 +57,17 @@ class LongPause(ExperimentKind):
     async def perform(self, experiment: Experiment, run: Run) -> str | None:
         deployment, holders = run.deployment, run.senders()
         leases = [lease for claim in experiment.related if (lease := await _lease(claim, run))]
-        leases = [lease for lease in leases if lease.assumption.seconds] or leases
         if not leases:
             run.resume()
             return NEEDLESS
         # Any of them may be the one that keeps others out. So all must end, and only the shortest is safe to assume.
-        run.assumption = min((lease.assumption for lease in leases), key=lambda assumption: assumption.seconds)
-        longest = max(lease.assumption.seconds for lease in leases)
+        run.assumption = min((lease.assumption for lease in leases), key=lambda each: each.seconds or math.inf)
         for copy in holders:
             copy.process.freeze()
             run.traffic.note(copy.tap.name, tr("freezes until its lease has ended"))
         try:
             is_on_server = all(lease.is_on_server for lease in leases)
-            await _let_lease_end(run, longest + 1 if longest else waits.LEASE, is_on_server=is_on_server)
+            await _let_lease_end(run, max(lease.pause for lease in leases), is_on_server=is_on_server)
             untested_reason = await compete(experiment, run)
             if not experiment.competitor and not untested_reason:
                 await _wait_for_successor(experiment, run)
@@ -140,12 +140,14 @@ async def _lease(claim: Step, run: Run) -> _Lease | None:
         if ends:
             seconds, entry = min(ends, key=lambda end: (end[1].ttl is None, end[0]))
             assumption = Assumption(Anomaly.EXPIRED_LEASE, stable_resource(entry), math.ceil(seconds))
-            return _Lease(assumption, is_on_server=bool(entry.ttl))
+            return _Lease(
+                assumption, bool(entry.ttl), math.ceil(seconds if entry.ttl else max(end for end, _ in ends)) + 1
+            )
     # If the data has only the start of a lease, its length is a setting of the application.
     started = [entry for entry in claimed if any(abs(time - now) < waits.SLOW_TIMER for time in stored_times([entry]))]
     if not started and not claim.in_request:
         started = claimed  # A queue may store no time, and take back the jobs that stay silent between two checks.
-    if started and not any(entry.ttl or (claim.in_request and _remaining(entry, now)) for entry in started):
+    if started:
         return _Lease(Assumption(Anomaly.EXPIRED_LEASE, min(map(stable_resource, started))), is_on_server=False)
     return None
 

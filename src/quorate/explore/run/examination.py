@@ -30,6 +30,7 @@ from quorate.explore.common.footprints import stable_name
 from quorate.explore.common.language import tr
 from quorate.explore.explain import library_data
 from quorate.explore.explain.anomalies import explain
+from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict
 from quorate.explore.explain.known_findings import Known
 from quorate.explore.explain.ranking import severity_of
@@ -343,13 +344,15 @@ class Examination:
         self._runner.replace_processes()
 
     def _has_time_changed_the_difference(self) -> bool:
-        """Return whether advancing the clock has removed or changed a part of the difference.
+        """Return whether advancing the clock has removed or changed a part of the difference, or may have caused it.
 
         If so, the last state should be compared with fault-free runs in which the same time has passed.
         """
         first, last = (self._compare(self._snapshots[index]).difference for index in (0, -1))
         has_aged = any(later.seconds for later in self._snapshots[-1].recovery)
-        if not (first and last and has_aged) or set(first.changes) <= set(last.changes):
+        assumption = self._snapshots[0].run.assumption
+        has_waited = assumption is not None and assumption.anomaly in (Anomaly.EXPIRED_LEASE, Anomaly.LATE_REQUEST)
+        if not (first and last and has_aged) or (set(first.changes) <= set(last.changes) and not has_waited):
             return False
         # A doubled row stays a bug, even if a retention period deletes both copies later.
         return not any(change.kind is ChangeKind.DOUBLED for change in first.changes)
