@@ -37,3 +37,17 @@ def test_an_unordered_route_that_is_never_sent_is_a_gap(tmp_path: Path, pattern:
 def test_a_replica_that_is_never_read_is_a_limit(tmp_path: Path) -> None:
     result = Simulation({"web": Program({"order": programs.enqueue})}, "replicas = ['copy']").search(tmp_path)
     assert any(limit.startswith("A lag of copy") for limit in result.limits)
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_a_webhook_comes_again_after_an_ordinary_request(tmp_path: Path, *, is_recorded: bool) -> None:
+    async def webhook(process: Process) -> None:
+        await process.set(status="paid")
+
+    async def ship(process: Process) -> None:
+        await process.set(status="shipped")
+
+    web = {"web": Program({"webhook": webhook, "ship": ship})}
+    name = "POST /webhook" if is_recorded else "webhook"
+    result = Simulation(web, f"races = false\nunordered = ['{name}']", is_recorded).search(tmp_path)
+    assert [found.outcome.cause.anomaly for found in result.findings] == [Anomaly.REORDERED_REQUESTS]

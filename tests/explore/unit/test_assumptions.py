@@ -98,9 +98,26 @@ def test_a_read_after_the_last_write_does_not_fail(tmp_path: Path) -> None:
     assert planned(tmp_path, "failed read", [read("limit"), write("stock"), read("total")]) == [("limit", "")]
 
 
+def test_the_read_of_a_service_fails_before_its_callers_write(tmp_path: Path) -> None:
+    check = read("bans")._replace(point=Point("stock", "redis", "GET", "bans"), in_request=True)
+    assert planned(tmp_path, "failed read", [check, write("orders")]) == [("bans", "")]
+
+
+def test_each_replica_lags(tmp_path: Path) -> None:
+    reader = [read("bans")._replace(replica=name) for name in ("east", "west")]
+    assert planned(tmp_path, "replica lag", [write("bans")], reader) == [("bans", "b")] * 2
+
+
+def test_the_record_of_a_second_app_is_late_too(tmp_path: Path) -> None:
+    (first, work), (second, _) = send("orders", None, b"7 new"), send("stock", None, b"7 taken")
+    steps = [first, second._replace(point=second.point._replace(app="stock")), work]
+    assert planned(tmp_path, "late record", steps) == [("orders", ""), ("stock", "")]
+
+
 def test_only_a_call_to_another_app_is_late(tmp_path: Path) -> None:
     reserve, charge = (write(path, "POST", service="http") for path in ("/reserve", "/charge"))
-    assert planned(tmp_path, "late request", [write("items", app="stock"), reserve, charge]) == [("/reserve", "")]
+    late = planned(tmp_path, "late request", [write("items", app="stock"), reserve, charge])
+    assert late == [("/reserve", "")] * 2  # The second waits for the worker.
 
 
 def test_a_replica_lags_behind_the_commits_that_it_is_asked_for(tmp_path: Path) -> None:

@@ -13,10 +13,14 @@ from quorate.explore.scenario import Scenario
 _TRIED: Final = 3
 
 
-def may_be_reordered(workload: Workload, scenario: Scenario) -> bool:
-    """Return whether the sender of a request keeps no order, or the request sends records that an app consumes."""
-    is_consumed = any(step.messages for step in workload.steps) and any(step.in_session for step in workload.steps)
-    return is_consumed or bool(scenario.sender_of(route_of(str(workload.schedule[-1]))))
+def may_be_reordered(first: Workload, second: Workload, scenario: Scenario) -> bool:
+    """Return whether the first request, or a record that it sends, may arrive after the second one's."""
+    is_unordered = [bool(scenario.sender_of(route_of(str(each.schedule[-1])))) for each in (first, second)]
+    return (is_unordered[0] and (is_unordered[1] or bool(second.effects))) or all(map(_is_consumed, (first, second)))
+
+
+def _is_consumed(workload: Workload) -> bool:
+    return any(step.messages for step in workload.steps) and any(step.in_session for step in workload.steps)
 
 
 def successive(first: Sequence[Sample], second: Sequence[Sample]) -> list[tuple[Sample, Sample]]:

@@ -359,10 +359,9 @@ class TrafficCases:
 
     def _sequences(self) -> Iterator[Source]:
         """Yield the sources that change the order of two requests which the traffic has sent one after the other."""
-        senders = [
-            each for each in self._replayed.values() if sequences.may_be_reordered(each.workload, self._scenario)
-        ]
-        for first, second in product(senders, repeat=2):
+        for first, second in product(self._replayed.values(), repeat=2):
+            if not sequences.may_be_reordered(first.workload, second.workload, self._scenario):
+                continue
             names = [first.kind.name, _variant(second.kind.name, "z") if first is second else second.kind.name]
             samples = sequences.successive(first.kind.samples, second.kind.samples)
             if (

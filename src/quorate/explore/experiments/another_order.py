@@ -40,8 +40,10 @@ class UnorderedRequests(ExperimentKind):
         yield Experiment(workload.schedule, REDELIVERY, step, assumption=assumption)
         for other in actions[actions.index(workload) + 1 :]:
             name = str(other.schedule[-1])
-            if scenario.sender_of(route_of(name)) and workload.footprint.conflicts_with(other.footprint):
-                yield Experiment(workload.schedule, LATE_DELIVERY, step, name, assumption=assumption)
+            is_unordered = scenario.sender_of(route_of(name))
+            if (other.effects or is_unordered) and workload.footprint.conflicts_with(other.footprint):
+                if is_unordered:  # Any other caller may have waited for the first delivery.
+                    yield Experiment(workload.schedule, LATE_DELIVERY, step, name, assumption=assumption)
                 yield Experiment(workload.schedule, REDELIVERY, step, name, assumption=assumption)
 
     async def perform(self, experiment: Experiment, run: Run) -> None:
@@ -140,7 +142,8 @@ def _message(record: Record) -> SentRecord:
 def _sent(workload: Workload) -> list[tuple[Step, SentRecord]]:
     """Return the records that a task sends before any is consumed. The others may be replies to those."""
     steps = [step for step in workload.effects if step.messages]
-    return [(step, each) for step in steps if step.point.app == steps[0].point.app for each in step.messages]
+    steps = [step for step in steps if step.point.app == steps[0].point.app or not step.in_session]
+    return [(step, each) for step in steps for each in step.messages]
 
 
 def _consumers_work(workload: Workload) -> Footprint:

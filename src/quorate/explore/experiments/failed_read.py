@@ -23,15 +23,18 @@ _TIMEOUTS: Final = {"postgres": "query_canceled", "mysql": "query_interrupted"}
 
 
 class FailedRead(ExperimentKind):
-    """Makes a read fail, if its result may decide what its app writes."""
+    """Makes a read fail, if its result may decide what its app or its request writes."""
 
     comes_last = True
 
     @classmethod
     def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
         for index, step in enumerate(workload.steps):
+            # A service that only reads may decide what its caller writes.
             precedes_write = any(
-                later.point.app == step.point.app for later in workload.steps[index:] if later.is_effect
+                later.point.app == step.point.app or (step.in_request and later.in_request)
+                for later in workload.steps[index:]
+                if later.is_effect
             )
             # If an action writes nothing, one of its reads may be the reason.
             if _is_read(step) and (precedes_write or not workload.effects):

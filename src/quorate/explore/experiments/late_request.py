@@ -1,6 +1,7 @@
 """A call between two apps is delayed until its caller has given up, and has retried or compensated it."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import takewhile
 from typing import Final
 
@@ -25,9 +26,12 @@ class LateRequest(ExperimentKind):
             meanwhile = takewhile(lambda other: other.point.app != step.point.app, earlier)  # noqa: B023
             if any(other.is_effect and surroundings.apps[other.point.app].is_web_app for other in meanwhile):
                 call = f"{step.point.operation} {step.point.resources}"
-                yield Experiment(
+                late = Experiment(
                     workload.schedule, LATE_REQUEST, step, assumption=Assumption(Anomaly.LATE_REQUEST, call)
                 )
+                yield late
+                if any(app.works_in_background for app in surroundings.apps.values()):
+                    yield late._replace(kind=AFTER_SWEEPER)
 
     async def perform(self, experiment: Experiment, run: Run) -> None:
         deployment, hit = run.deployment, run.trace.hit
@@ -43,6 +47,8 @@ class LateRequest(ExperimentKind):
         await deployment.wait_at_most(waits.SLOW_TIMER, has_given_up)
         if has_given_up():
             await deployment.wait_at_most(waits.TIMER_WAIT, has_responded)
+            if self is AFTER_SWEEPER:
+                await deployment.wait_at_most(waits.SLOW_TIMER)
             await run.linger(run.longest_sleep + waits.BACKOFF)
         run.resume()
         run.blame(hit.operation, Role.LATE_CALL)
@@ -51,3 +57,5 @@ class LateRequest(ExperimentKind):
 LATE_REQUEST: Final = LateRequest(
     "LATE_REQUEST", "late request", rank=34, injection=Injection("paused", hold=kinds.Delay)
 )
+AFTER_SWEEPER: Final = replace(LATE_REQUEST, key="LATE_REQUEST after a sweeper")
+"""Waits a minute longer, because a worker may do the compensation."""

@@ -9,6 +9,7 @@ lag in seconds.
 
 import re
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from quorate.explore.application.events import Role
@@ -46,10 +47,11 @@ class ReplicaLag(ExperimentKind):
             readers = {"": [*polls, *_replica_reads(workload.steps[index:])]}
             readers |= {str(other.schedule[-1]): _replica_reads(other.steps) for other in surroundings.competitors}
             for reader, reads in readers.items() if not step.is_poll else ():
-                if replicas := [replica for replica, read in reads if read.conflicts_with(written)]:
-                    assumption = Assumption(Anomaly.REPLICA_LAG, min(replicas))
-                    data = union(read for _, read in reads)
-                    yield Experiment(workload.schedule, REPLICA_LAG, step, reader, (), data, assumption)
+                replicas = sorted({replica for replica, read in reads if read.conflicts_with(written)})
+                for replica in replicas:
+                    kind = REPLICA_LAG if replica == replicas[0] else replace(REPLICA_LAG, key=f"REPLICA_LAG {replica}")
+                    data, assumption = union(read for _, read in reads), Assumption(Anomaly.REPLICA_LAG, replica)
+                    yield Experiment(workload.schedule, kind, step, reader, (), data, assumption)
 
     async def perform(self, experiment: Experiment, run: Run) -> str | None:
         assert experiment.assumption is not None
