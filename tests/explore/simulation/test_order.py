@@ -1,5 +1,6 @@
 """A budget may end a search at any time, so the most promising races must come first."""
 
+import json
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from pathlib import Path
@@ -127,3 +128,9 @@ def test_ignoring_data_changes_the_settings_under_which_a_finding_counts_as_fixe
         (tmp_path / "explore.toml").write_text(f"services = ['redis']\napps.web = '$PORT'\nactions.a = 'a'\n{line}")
         settings.append(earlier.settings_of(scenario.load(tmp_path / "explore.toml")))
     assert settings[0] == settings[1] != settings[2]
+
+
+def test_a_saved_finding_may_have_a_field_that_is_no_longer_used(tmp_path: Path) -> None:
+    saved = {"id": "1a2b", "title": "lost update", "routes": ["sell"], "is_race": True, "is_timer": False}
+    (tmp_path / "findings").write_text(json.dumps({"version": 1, "findings": [saved | {"other_routes": []}]}))
+    assert earlier.read(tmp_path / "findings") == [earlier.EarlierFinding(*saved.values())]

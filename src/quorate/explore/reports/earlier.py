@@ -144,7 +144,10 @@ def read(path: Path) -> list[EarlierFinding]:
     try:
         document = user_files.read_json(path)
         formats.check_object(str(path), document)
-        return [EarlierFinding(**finding) for finding in document["findings"]]
+        return [
+            EarlierFinding(**{name: finding[name] for name in EarlierFinding._fields if name in finding})
+            for finding in document["findings"]
+        ]
     except (ConfigError, TypeError, LookupError) as error:
         raise UsageError(f"{path}: expected the findings of an earlier search ({error}); delete the file") from None
 
