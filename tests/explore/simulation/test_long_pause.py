@@ -39,7 +39,7 @@ def test_another_time_in_a_claimed_row_does_not_hide_its_lease(tmp_path: Path, l
         if not await process.sql(f"{claim} RETURNING id"):
             raise RejectionError
         [[amount]] = await process.sql("SELECT amount FROM items")
-        await process.sql(f"UPDATE items SET amount = {amount - 1}, locked = 0")
+        await process.sql(f"UPDATE items SET amount = {(amount or 0) - 1}, locked = 0")
 
     schema = f"CREATE TABLE items ({KEY}, amount int, locked int, due int); INSERT INTO items VALUES (1, 10, 0, 0)"
     simulation = Simulation({"web": Program({"sell": sell})}, "ignore = ['items.locked', 'items.due']", schema=schema)

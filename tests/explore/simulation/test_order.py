@@ -133,4 +133,4 @@ def test_ignoring_data_changes_the_settings_under_which_a_finding_counts_as_fixe
 def test_a_saved_finding_may_have_a_field_that_is_no_longer_used(tmp_path: Path) -> None:
     saved = {"id": "1a2b", "title": "lost update", "routes": ["sell"], "is_race": True, "is_timer": False}
     (tmp_path / "findings").write_text(json.dumps({"version": 1, "findings": [saved | {"other_routes": []}]}))
-    assert earlier.read(tmp_path / "findings") == [earlier.EarlierFinding(*saved.values())]
+    assert earlier.read(tmp_path / "findings") == [earlier.EarlierFinding("1a2b", "lost update", ["sell"], True, False)]
