@@ -1,7 +1,7 @@
 """A long pause freezes the holder of a lease before a write, until the lease has ended. Another copy then goes ahead.
 
-A lease is a Redis key with a TTL, or a time in a claimed row. The requests only show where one may be held. The data
-during the pause shows whether there is one, and when it ends.
+A lease is a Redis key with a TTL, a time in a claimed row, or any claim that a worker has left in the data. The
+requests only show where one may be held. The data during the pause shows whether there is one, and when it ends.
 
 If several leases are held, all end, and the finding names the shortest. If the data does not show the lease's end, five
 hours pass. A worker that holds a lock also meets a second job.
