@@ -45,6 +45,9 @@ class Script(asyncio.SubprocessProtocol):
     async def _run(
         self, loop: asyncio.AbstractEventLoop, args: Sequence[str], stdin: bytes, variables: Mapping[str, str] | None
     ) -> None:
+        # If the loop ends while a program starts, asyncio kills only the program, and leaves its children running.
+        if self._callback is None:
+            return
         try:
             transport, _ = await loop.subprocess_exec(
                 lambda: self,

@@ -169,6 +169,20 @@ def test_script_timeout_kills_its_child_processes(tmp_path: Path) -> None:
     wait_until(lambda: not psutil.pid_exists(int(pids.read_text())), TIMEOUT_S, "the program's child is gone")
 
 
+def test_script_that_is_cancelled_at_once_is_never_started() -> None:
+    """The next run of a check can become due just as its runner stops."""
+    started: list[object] = []
+
+    async def main() -> None:
+        Script(asyncio.get_running_loop(), ["sleep", "600"], None, 1, lambda *_: None).cancel()
+        await asyncio.sleep(0)
+        started.extend(set(psutil.Process().children()) - before)
+
+    before = set(psutil.Process().children())
+    asyncio.run(main())
+    assert started == []
+
+
 def test_missing_script_is_reported() -> None:
     check = Check("c", kind=SCRIPT, definition={"args": ["/nonexistent"]})
     output = "fork/exec /nonexistent: no such file or directory"
