@@ -196,10 +196,10 @@ def test_a_file_that_cannot_be_parsed_is_named(tmp_path: Path, name: str) -> Non
 
 
 def test_text_from_the_project_is_only_a_value_or_a_comment(tmp_path: Path) -> None:
-    compose = """services: {a: {image: "mongo\\ncheck = 'true' #", build: ., environment: {数据库: postgres://db/a}}}"""
+    compose = """services: {a: {image: "mongo\\ncheck = 'true' #", build: ., environment: {数据库: postgres://a/a}}}"""
     files = {"compose.yaml": compose, os.fsdecode("建表.sql".encode("gbk")): TABLE, "-a\x7f; b.sql": TABLE}
     scenario = drafted(tmp_path, FLASK | files)
-    assert (scenario.check, scenario.env) == ("", {"数据库": "postgres://db/a"})
+    assert (scenario.check, scenario.env) == ("", {"数据库": "postgres://a/a"})
     assert scenario.schema.startswith("cat './-a\x7f; b.sql' | ")
     assert "its name is not in UTF-8" in scenario.path.read_text()
 
@@ -220,3 +220,56 @@ def test_a_workspace_runs_its_commands_in_the_member(tmp_path: Path) -> None:
 def test_djangos_worker_runs_beside_manage_py(tmp_path: Path) -> None:
     files = {"venv/bin/python": "", "site/manage.py": "import django.core", "site/example/settings.py": "RQ_QUEUES = 1"}
     assert drafted(tmp_path, files).apps[1].command == "cd site && ../venv/bin/python manage.py rqworker"
+
+
+GO = {"go.mod": "module shop\nrequire github.com/jackc/pgx/v5 v5.0.0\n", "main.go": "func main() {}"}
+PACKAGES = {"requirements.txt": "psycopg"}
+
+
+@pytest.mark.parametrize(
+    ("files", "order"),
+    [
+        ({"schema.sql": TABLE, "data.sql": "insert", "queries.sql": "select"}, ["schema.sql", "data.sql"]),
+        ({"1_a.sql": TABLE, "10_c.sql": TABLE, "2_b.sql": "alter table"}, ["1_a.sql", "2_b.sql", "10_c.sql"]),
+        ({"01_a.up.sql": TABLE, "01_a.down.sql": "drop table", "02_b.up.sql": ""}, ["01_a.up.sql", "02_b.up.sql"]),
+    ],
+)
+def test_the_schema_has_the_migrations_and_the_data_in_order(
+    tmp_path: Path, files: dict[str, str], order: list[str]
+) -> None:
+    assert drafted(tmp_path, GO | files).schema.partition(" | ")[0].split()[1:] == order
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        (PACKAGES | {"src/main.py": "app = FastAPI()"}, " src.main:app "),
+        ({"pyproject.toml": "", "src/shop/main.py": "app = FastAPI()"}, " shop.main:app "),
+        (PACKAGES | {"app/admin.py": "admin = FastAPI()", "app/main.py": "app = FastAPI()"}, " app.main:app "),
+        (PACKAGES | {"a.py": "def create_app(name):\n  Flask(name)", "run.py": "app = create_app('x')"}, "=run:app "),
+        ({"go.mod": "", "cmd/migrate/main.go": "func main()", "cmd/web/main.go": "func main()"}, "./cmd/web"),
+        (
+            {
+                "admin/package.json": '{"dependencies": {"next": "16"}}',
+                "backend/package.json": '{"dependencies": {"express": "5"}}',
+            },
+            "cd backend",
+        ),
+        ({"pom.xml": pom(), "src/main/java/com/build/Main.java": "@SpringBootApplication"}, "java -jar"),
+    ],
+)
+def test_the_web_app_is_the_projects_server(tmp_path: Path, files: dict[str, str], expected: str) -> None:
+    scenario = drafted(tmp_path, files)
+    assert expected in f"{scenario.build} {scenario.apps[0].command}"
+
+
+def test_a_url_of_another_host_is_not_copied(tmp_path: Path) -> None:
+    compose = "services: {api: {build: ., environment: ['DB=postgres://admin:secret@prod.example.com/shop']}}"
+    assert "DB" not in drafted(tmp_path, FLASK | {"compose.prod.yaml": compose}).env
+
+
+def test_files_about_other_services_are_no_source_of_requests(tmp_path: Path) -> None:
+    document = '{"openapi": "3.1.0"}'
+    files = {"e2e/pay.har": "{}", "clients/openapi.json": document, "docs/api/openapi.json": document}
+    scenario = drafted(tmp_path, FLASK | files)
+    assert (scenario.har, scenario.openapi) == ("", "docs/api/openapi.json")

@@ -1,6 +1,7 @@
 """A scenario that is being written."""
 
 import shlex
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
@@ -31,6 +32,11 @@ class Draft:
     """Whether the application's settings tell it to run its SQL files itself."""
     notes: list[str] = field(default_factory=list)
     """Things that the user may have to do."""
+
+    def note_others(self, paths: Iterable[PurePosixPath]) -> None:
+        """Name the programs that could have been the web app too."""
+        if names := ", ".join(dict.fromkeys(map(str, paths))):
+            self.notes.append(f"The project has other programs. Add those that you need under [apps]: {names}")
 
     def text(self) -> str:
         """Return the scenario in TOML."""

@@ -14,9 +14,11 @@ def recognize(project: Project) -> Draft | None:
         if not folders:
             continue
         module = re.search(r"^module \S*?([^/\s]+)(/v\d+)?$", text, re.MULTILINE)
-        likely = (root.name, module[1] if module else "", "server", "api")
+        likely = (root.name, module[1] if module else "", "server", "api", "web", "app")
         main = next((folder for folder in folders if folder == root or folder.name in likely), folders[0])
         build = f"go build -o $BUILD/server ./{quoted(main.relative_to(root))}".removesuffix("/.")
         web = in_folder(root, "PORT=$PORT $BUILD/server")
-        return Draft("Go", web, libraries(project, [manifest]), build=in_folder(root, build))
+        draft = Draft("Go", web, libraries(project, [manifest]), build=in_folder(root, build))
+        draft.note_others(folder for folder in folders if folder != main and "cmd" in folder.parts)
+        return draft
     return None

@@ -47,26 +47,33 @@ def _package(text: str) -> _Package:
 
 
 def recognize(project: Project) -> Draft | None:
-    for path in project.files("package.json"):
-        package = project.parse(path, _package)
-        framework = next((name for key, name in _FRAMEWORKS.items() if package and key in package.dependencies), None)
-        if package is None or framework is None:
-            continue
-        scripts, used, root = package.scripts, [*package.dependencies, *package.dev_dependencies], path.parent
-        start = next((f"npm run {name}" for name in ("start:prod", "start") if name in scripts), "node .")
-        installers = [command for file, command in _INSTALLERS.items() if project.has(root / file)]
-        steps = [] if project.has(root / "node_modules") else installers[:1]
-        steps += ["npm run build"] if "build" in scripts else []
-        migrations = [f"npm run {name}" for name in _MIGRATION_SCRIPTS if name in scripts]
-        migrations += [command for library, command in _MIGRATIONS.items() if library in used]
-        workers = [name for name in _WORKER_SCRIPTS if name in scripts]
-        return Draft(
-            framework,
-            in_folder(root, f"PORT=$PORT {start}"),
-            [*libraries(project, project.files("schema.prisma")), *used],
-            build=in_folder(root, " && ".join(steps)),
-            schema=in_folder(root, "".join(migrations[:1])),
-            workers={name.replace(":", "-"): in_folder(root, f"npm run {name}") for name in workers[:1]},
-            notes=[_SUPERTEST] if "supertest" in used else [],
-        )
-    return None
+    packages = {path: package for path in project.files("package.json") if (package := project.parse(path, _package))}
+    servers = [
+        (path, package, framework)
+        for path, package in packages.items()
+        for key, framework in _FRAMEWORKS.items()
+        if key in package.dependencies
+    ]
+    if not servers:
+        return None
+    # Beside another server, Next.js is usually the frontend.
+    path, package, framework = min(servers, key=lambda server: server[2] == "Next.js")
+    scripts, used, root = package.scripts, [*package.dependencies, *package.dev_dependencies], path.parent
+    start = next((f"npm run {name}" for name in ("start:prod", "start") if name in scripts), "node .")
+    installers = [command for file, command in _INSTALLERS.items() if project.has(root / file)]
+    steps = [] if project.has(root / "node_modules") else installers[:1]
+    steps += ["npm run build"] if "build" in scripts else []
+    migrations = [f"npm run {name}" for name in _MIGRATION_SCRIPTS if name in scripts]
+    migrations += [command for library, command in _MIGRATIONS.items() if library in used]
+    workers = [name for name in _WORKER_SCRIPTS if name in scripts]
+    draft = Draft(
+        framework,
+        in_folder(root, f"PORT=$PORT {start}"),
+        [*libraries(project, project.files("schema.prisma")), *used],
+        build=in_folder(root, " && ".join(steps)),
+        schema=in_folder(root, "".join(migrations[:1])),
+        workers={name.replace(":", "-"): in_folder(root, f"npm run {name}") for name in workers[:1]},
+        notes=[_SUPERTEST] if "supertest" in used else [],
+    )
+    draft.note_others(other.parent for other, *_ in servers if other != path)
+    return draft

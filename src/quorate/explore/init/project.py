@@ -41,7 +41,8 @@ class Project:
             if len(found) > _FILES_MAX:
                 self.skip("The other files", f"the project has more than {_FILES_MAX}")
                 folders.clear()
-            folders[:] = sorted(name for name in folders if not (name.startswith(".") or name in _NOT_SOURCE))
+            skipped = () if re.search(r"/src/main/(java|kotlin)/", f"{parent}/") else _NOT_SOURCE
+            folders[:] = sorted(name for name in folders if not (name.startswith(".") or name in skipped))
             found += [PurePosixPath(os.path.relpath(parent, folder), name) for name in names]
         self._files = sorted(found, key=lambda path: (len(path.parts), path))
 

@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import shutil
+from collections.abc import Sequence
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
@@ -32,6 +33,7 @@ _WORKERS: Final = (
     ("worker", r"^DRAMATIQ_BROKER\b", "manage.py rundramatiq --processes 1"),
     ("worker", r"^Q_CLUSTER\b", "manage.py qcluster"),
 )
+_MAIN_MODULES: Final = ("main", "app", "wsgi", "asgi")
 _WRITING_TEST: Final = r"(?:client\w*(?:\(\))?|self)\.(?:post|put|patch|delete)\("
 
 
@@ -42,6 +44,8 @@ class _Application(NamedTuple):
     root: PurePosixPath
     name: str = ""
     """``module:variable`` or ``module:factory()``, except for Django."""
+    others: Sequence[PurePosixPath] = ()
+    """The other files that create an application."""
 
 
 def recognize(project: Project) -> Draft | None:
@@ -57,10 +61,11 @@ def recognize(project: Project) -> Draft | None:
     manifests.sort(key=lambda path: root not in path.parents)
     draft = Draft(application.framework, in_folder(root, web), libraries(project, manifests), build=build)
     draft.schema = in_folder(root, schema)
+    draft.note_others(application.others)
     for name, pattern, arguments in _WORKERS:
         for path, found in project.search(pattern, "*.py"):
             if root in path.parents:
-                command = f"{python} {arguments.format(*found.groups(), module=_module(path, root))}"
+                command = f"{python} {arguments.format(*found.groups(), module=_module(project, path, root))}"
                 draft.workers[name] = in_folder(root, command)
     _add_tests(draft, project, root, python)
     return draft
@@ -104,7 +109,7 @@ def _environment(project: Project, root: PurePosixPath) -> tuple[str, str]:
 
 def _commands(project: Project, application: _Application, python: str) -> tuple[str, str]:
     """Return the commands for the web app and the migrations."""
-    framework, root, name = application
+    framework, root, name, _ = application
     if framework == "Django":
         return f"{python} manage.py runserver --noreload 127.0.0.1:$PORT", f"{python} manage.py migrate"
     schema = f"{python} -m alembic upgrade head" if project.has(root / "alembic.ini") else ""
@@ -125,22 +130,26 @@ def _django(project: Project) -> _Application | None:
 
 def _find(project: Project, framework: str) -> _Application | None:
     """Return the application of FastAPI or Flask. It runs in the nearest folder with a manifest or migrations."""
+    factories = project.search(r"^def ((?:create|make|get)_app\w*)\(", "*.py")
+    made = [(path, found[1]) for path, found in factories if f"{framework}(" in project.code(path)]
+    # A factory may need arguments, so a variable that holds its result comes before the factory itself.
+    makers = "|".join([framework, *(name for _, name in made)])
+    found = [(path, match[1]) for path, match in project.search(rf"^(\w+)(?:: \w+)? = [\w.]*({makers})\(", "*.py")]
+    found = found or [(path, f"{name}()") for path, name in made]
+    if not found:
+        return None
+    path, name = min(found, key=lambda each: (each[0].stem not in _MAIN_MODULES, each[1] != "app"))
+    roots = {file.parent for file in project.files(*_MANIFESTS, "alembic.ini")}
+    # A folder with __init__.py is a package, whose modules import each other through its name.
+    roots = {root for root in roots if not project.has(root / "__init__.py")}
+    root = next((folder for folder in path.parents if folder in roots), PurePosixPath())
+    others = [other for other, _ in found if other != path]
+    return _Application(framework, root, f"{_module(project, path, root)}:{name}", others)
 
-    def application(path: PurePosixPath, name: str) -> _Application:
-        roots = {file.parent for file in project.files(*_MANIFESTS, "alembic.ini")}
-        # A folder with __init__.py is a package, whose modules import each other through its name.
-        roots = {root for root in roots if not project.has(root / "__init__.py")}
-        root = next((folder for folder in path.parents if folder in roots), PurePosixPath())
-        return _Application(framework, root, f"{_module(path, root)}:{name}")
 
-    for path, found in project.search(rf"^(\w+)(?:: \w+)? = [\w.]*{framework}\(", "*.py"):
-        return application(path, found[1])
-    for path, found in project.search(r"^def ((?:create|make|get)_app\w*)\(", "*.py"):
-        if f"{framework}(" in project.code(path):
-            return application(path, f"{found[1]}()")
-    return None
-
-
-def _module(path: PurePosixPath, root: PurePosixPath) -> str:
+def _module(project: Project, path: PurePosixPath, root: PurePosixPath) -> str:
+    """Return the name under which a file is imported. ``src`` is a part of it, unless it holds installed packages."""
     parts = PurePosixPath(os.path.relpath(path, root)).with_suffix("").parts
-    return shlex.quote(".".join(part for part in parts if part != "__init__").removeprefix("src."))
+    is_installed = parts[0] == "src" and len(parts) > 2 and not project.has(root / "src/__init__.py")
+    is_installed &= any(project.has(root / name) for name in ("pyproject.toml", "setup.py"))
+    return shlex.quote(".".join(part for part in parts[is_installed:] if part != "__init__"))

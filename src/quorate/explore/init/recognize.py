@@ -3,7 +3,7 @@
 import re
 import shlex
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 from functools import partial
 from pathlib import PurePosixPath
 from typing import Any, Final
@@ -36,15 +36,19 @@ _IMAGES: Final = {
 }
 _UNSUPPORTED: Final = r"mongo|rabbitmq|elasticsearch|opensearch|rocketmq|nacos|minio"
 _DATABASE_SWITCH: Final = (
-    r"""\b([A-Z][A-Z_]*_(?:ENGINE|DRIVER|TYPE|BACKEND|DIALECT|CLIENT))\b[^\n]{0,24}["']sqlite3?["']"""
+    r"""\b((?!CACHE)[A-Z][A-Z_]*_(?:ENGINE|DRIVER|TYPE|BACKEND|DIALECT|CLIENT))\b[^\n]{0,24}["']sqlite3?["']"""
 )
 """Matches a variable that selects the database, and whose default is SQLite."""
-_SERVER_URL: Final = re.compile(r"(jdbc:)?(postgres|mysql|mariadb|redis)[\w+]*://[^$]+")
+_SERVER_URL: Final = re.compile(r"(jdbc:)?(postgres|mysql|mariadb|redis)[\w+]*://([^$/]*@)?(?P<host>[\w.-]+)[^$@]*")
 _MIGRATES_ITSELF: Final = r"flyway|liquibase|gorm\.io|entgo|golang-migrate|pressly/goose|typeorm"
 _DIALECTS: Final = {"postgres": r"postgres|postgresql|pgsql|pg", "mysql": r"mysql|mariadb"}
 """The words in the path of a SQL file that name its server."""
 _OTHER_DIALECTS: Final = r"oracle|sqlserver|mssql|sqlite|h2|hsql|hsqldb|derby|db2|dm|dameng|kingbase|opengauss"
 _ONLY_MYSQL: Final = re.compile(r"(?i)\bauto_increment\b|\)\s*engine\s*=|create table (if not exists )?`")
+_NUMBER: Final = re.compile(r"[Vv]?\d+([._]\d+)*")
+_DOWN: Final = r"^-- *([+]goose Down|[+]migrate Down|migrate:down)"
+_UP_SECTIONS: Final = f"awk 'FNR == 1 {{ up = 1 }} /{_DOWN}/ {{ up = 0 }} up'"
+"""Prints the files of goose, sql-migrate and dbmate without the sections that undo them."""
 
 
 def draft_for(project: Project) -> Draft | None:
@@ -78,9 +82,8 @@ def _add_services(draft: Draft, project: Project) -> None:
         draft.notes.append(f"The project has drivers for several databases, so {databases[0]} is only a guess.")
     if not databases and not others:
         draft.notes.append("No setting, library or compose file names a server, so PostgreSQL is only a guess.")
-    for container in containers:
-        if "build" in container:
-            draft.env |= {name: url for name, url in _variables(container).items() if _SERVER_URL.fullmatch(url)}
+    for container in reversed(containers):
+        draft.env |= container["server_urls"] if "build" in container else {}
     for _, switch in project.search(_DATABASE_SWITCH, "*.py", "*.js", "*.ts"):
         draft.env[switch[1]] = "postgres" if draft.services[0].startswith("postgres") else "mysql"
 
@@ -98,7 +101,17 @@ def _parse_compose(file: str, text: str) -> list[Mapping[str, Any]]:
         for services in documents
         for container in services.values()
     ]
-    return [container | {"image": Interpolation({}).apply(container.get("image"))} for container in containers]
+    hosts = {name for services in documents for name in services}
+    return [
+        each | {"image": Interpolation({}).apply(each.get("image")), "server_urls": _server_urls(each, hosts)}
+        for each in containers
+    ]
+
+
+def _server_urls(container: Mapping[str, Any], hosts: Set[str]) -> dict[str, str]:
+    """Return the variables that lead to the file's own servers. Another URL may have a password of production."""
+    urls = {name: _SERVER_URL.fullmatch(value) for name, value in _variables(container).items()}
+    return {name: url[0] for name, url in urls.items() if url and url["host"] in hosts}
 
 
 def _untagged(value: Any) -> Any:
@@ -117,41 +130,65 @@ def _add_schema(draft: Draft, project: Project) -> None:
     has_migrations = any(re.search(_MIGRATES_ITSELF, library) for library in draft.libraries)
     if draft.schema or service not in _SQL or has_migrations or draft.creates_tables:
         return
-    files = [path for path, _ in project.search(r"(?is)\A.*?create table", "*.sql")]
-    embedded = {path.parent for path, _ in project.search(r"^//go:embed", "*.go")}
-    files = _in_dialect([path for path in files if embedded.isdisjoint(path.parents)], service, project)
+    files = _schema_files(draft, service, project)
     if not files:
         return
-    names = " ".join(quoted(path) for path in files if path.parent == files[0].parent)
+    reader = _UP_SECTIONS if any(re.search(_DOWN, project.text(path), re.MULTILINE) for path in files) else "cat"
+    source = " ".join([reader, *map(quoted, files)])
     database = shlex.quote(draft.database) if draft.database else ""
     if service == "postgres":
-        draft.schema = f"cat {names} | psql -q -v ON_ERROR_STOP=1 {database}".strip()
+        draft.schema = f"{source} | psql -q -v ON_ERROR_STOP=1 {database}".strip()
     else:
         # Either client works. If both are missing, the server's download brings the one with the service's name.
         client = next(filter(shutil.which, (service, "mysql", "mariadb")), service)
         draft.schema = (
-            f"cat {names} | {client} --no-defaults --default-character-set=utf8mb4 {database or '$MYSQL_DATABASE'}"
+            f"{source} | {client} --no-defaults --default-character-set=utf8mb4 {database or '$MYSQL_DATABASE'}"
         )
+
+
+def _schema_files(draft: Draft, service: str, project: Project) -> list[PurePosixPath]:
+    """Return the tables, the numbered migrations and the initial data of the first folder that creates tables."""
+    embedded = {path.parent for path, _ in project.search(r"^//go:embed", "*.go")}
+    creating = [path for path, _ in project.search(r"(?is)\A.*?create table", "*.sql")]
+    tables = _in_dialect([path for path in creating if embedded.isdisjoint(path.parents)], service, project)
+    beside = [path for path in project.files("*.sql") if tables and path.parent == tables[0].parent]
+    beside = [path for path in beside if not re.search(r"[._-]down\.sql$", path.name)]
+    others = [path for path in beside if path not in creating and not _is_foreign(path, service, project)]
+    added = [path for path in others if _NUMBER.match(path.name) or re.search(r"(?i)data|seed", path.name)]
+    if left := [path.name for path in others if path not in added]:
+        draft.notes.append(f"schema leaves out these files. Add those that the application needs: {', '.join(left)}")
+
+    def position(path: PurePosixPath) -> tuple[bool, list[int]]:
+        number = _NUMBER.match(path.name)
+        return not number and path in added, [*map(int, re.findall(r"\d+", number[0] if number else ""))]
+
+    return sorted((path for path in beside if path in tables or path in added), key=position)
 
 
 def _in_dialect(files: list[PurePosixPath], service: str, project: Project) -> list[PurePosixPath]:
     """Return the SQL files whose paths name the server, or else those that show no sign of another."""
+    files = [path for path in files if not _is_foreign(path, service, project)]
+    return [
+        path for path in files if _names(path, _DIALECTS["postgres" if service == "postgres" else "mysql"])
+    ] or files
 
-    def names(path: PurePosixPath, dialects: str) -> bool:
-        return bool(re.search(rf"(?<![a-z])({dialects})(?![a-z])", str(path).lower()))
 
-    own, other = ("postgres", "mysql") if service == "postgres" else ("mysql", "postgres")
-    files = [path for path in files if not names(path, f"{_DIALECTS[other]}|{_OTHER_DIALECTS}")]
-    if service == "postgres":
-        files = [path for path in files if not _ONLY_MYSQL.search(project.code(path))]
-    return [path for path in files if names(path, _DIALECTS[own])] or files
+def _is_foreign(path: PurePosixPath, service: str, project: Project) -> bool:
+    if _names(path, f"{_DIALECTS['mysql' if service == 'postgres' else 'postgres']}|{_OTHER_DIALECTS}"):
+        return True
+    return service == "postgres" and bool(_ONLY_MYSQL.search(project.code(path)))
+
+
+def _names(path: PurePosixPath, dialects: str) -> bool:
+    return bool(re.search(rf"(?<![a-z])({dialects})(?![a-z])", str(path).lower()))
 
 
 def _add_sources(draft: Draft, project: Project) -> None:
-    draft.har = "".join(map(str, project.files("*.har")[:1]))
-    if not draft.traffic and not draft.har:
+    draft.har = next((str(path) for path in project.files("*.har") if not is_test(path)), "")
+    # The trial finds the document that FastAPI serves. A file may be that of another service, for a generated client.
+    if not draft.traffic and not draft.har and draft.framework != "FastAPI":
         names = [f"*{name}*.{suffix}" for name in ("openapi", "swagger") for suffix in ("json", "yaml", "yml")]
-        files = [path for path in project.files(*names) if not is_test(path)]
+        files = [path for path in project.files(*names) if not is_test(path) and not _names(path, "clients?")]
         documents = (str(path) for path in files if openapi.is_document(project.text(path)))
         # The document that the app serves is current, and has its context path.
         draft.openapi = draft.openapi or next(documents, "")

@@ -37,10 +37,7 @@ def recognize(project: Project) -> Draft | None:
     _apply(draft, project, SpringSettings(project, module, shared))
     if any((project.folder / module).glob("build/libs/*-plain.jar")):
         draft.notes.append("build/libs also has a plain jar, which cannot start. In web, name the other jar.")
-    if len(set(mains)) > 1:
-        draft.notes.append(
-            f"The project has {len(set(mains))} applications. Add the others that you need under [apps]."
-        )
+    draft.note_others(main for main in mains if main != mains[0])
     return draft
 
 
