@@ -98,6 +98,14 @@ def test_a_login_is_judged_by_its_effect(accepted: dict[str, object], refused: d
     assert log_in("another-token", send) is None
 
 
+def test_a_login_is_accepted_if_all_reads_are_public() -> None:
+    send = api(lambda token: {"posts": 3} if token in (TOKEN, "") else {"detail": "Invalid token."})
+    login = log_in(TOKEN, send)
+    assert login is not None
+    assert login.headers == [(b"x-token", TOKEN.encode())]
+    assert log_in("another-token", send) is None
+
+
 def test_a_login_outlasts_a_change_of_the_users_data() -> None:
     login = log_in(TOKEN, api(lambda token: {"name": "ann"} if token == TOKEN else {}))
     assert login is not None
@@ -129,6 +137,13 @@ def test_a_refusal_that_writes_is_known_by_the_code_of_other_refusals() -> None:
     effects.judge("POST /d", response({"ret": 7}), [])
     assert not effects.judge("POST /login", response({"ret": 7}), added)
     assert effects.judge("POST /e", response({"ret": 0}), added)
+
+
+def test_a_logged_refusal_is_known_by_the_status_in_its_body() -> None:
+    effects, added = Effects(), [EntryChange(None, row("sys_log", id="1"))]
+    effects.judge("GET /a", response({"ret": 200}, route="GET /a"), [])
+    assert not effects.judge("POST /pay", response({"ret": 500}), added)
+    assert effects.judge("POST /pay", response({"ret": 200, "price": 500}), added)
 
 
 # ---- Values

@@ -35,7 +35,7 @@ _DOCUMENT_PATHS: Final = (
 _RECORDING_TIME: Final = 60.0
 _RESPONSE_TIMEOUT: Final = 30.0
 _ROUTES_WANTED: Final = 12
-"""The number of writing routes after which the trial may end early."""
+"""The number of writing routes after which the trial may stop ``traffic`` or ``har``."""
 _SYSTEM_DATABASES: Final = ("", "postgres", "template1", "mysql", "information_schema")
 _URLS: Final = {
     "PGDATABASE": "postgresql://$PGUSER@$PGHOST:$PGPORT/",

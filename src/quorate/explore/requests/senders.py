@@ -20,18 +20,17 @@ from quorate.runtime.process import interpreter
 async def record_sources(recorder: Recorder, deadline: float, is_enough: Callable[[], bool] | None = None) -> None:
     """Record all sources of the scenario. They share the time until the event loop's time reaches ``deadline``.
 
-    With ``is_enough``, only a sample is wanted, so the requests for which no time is left are no gap.
+    With ``is_enough``, a sample of ``traffic`` and ``har`` is wanted, so their remaining requests are no gap.
 
     Raises:
         ApplicationError: A source has sent no request, or the application has not used the search's servers.
     """
     scenario = recorder.scenario
-    kinds: list[tuple[str, type[_CommandSender | GeneratedRequests]]] = [
-        (scenario.traffic, TrafficCommand),
-        (scenario.har, HarFile),
-        (scenario.openapi, GeneratedRequests),
+    senders: list[_CommandSender | GeneratedRequests] = [
+        *([TrafficCommand(recorder, is_enough)] if scenario.traffic else []),
+        *([HarFile(recorder, is_enough)] if scenario.har else []),
+        *([GeneratedRequests(recorder)] if scenario.openapi else []),
     ]
-    senders = [kind(recorder, is_enough) for setting, kind in kinds if setting]
     for index, sender in enumerate(senders):
         await sender.record(now() + (deadline - now()) / (len(senders) - index))
     await recorder.require_writes()

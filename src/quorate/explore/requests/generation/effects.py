@@ -50,13 +50,16 @@ class Effects:
         """The codes of each route's first success."""
         self._idle_codes: dict[str, set[str]] = defaultdict(set)
         """For each field, its values in the responses to writing requests that have changed nothing."""
+        self._statuses: set[str] = set()
+        """The fields in which a reading route has repeated its status 200."""
 
     def judge(self, route: str, response: WebExchange, changes: Sequence[EntryChange]) -> list[EntryChange]:
         """Return the changes that are a request's own work. There are none if it has failed."""
         if response.status >= 400:
             return []
-        is_read = response.method in SAFE_METHODS
+        is_read, codes = response.method in SAFE_METHODS, codes_of(response)
         if is_read:
+            self._statuses |= {name for name, value in codes if value == "200"}
             self._reads[route] = {column for change in changes for column, _ in change.columns()}
         counts = Counter(column for columns in self._reads.values() for column in columns)
         usual = {column for column, count in counts.items() if count > max(len(self._reads) / 2, 1)}
@@ -67,7 +70,6 @@ class Effects:
             and not _is_log_entry(change, response)
             and not (is_read and change.new and change.new.ttl is not None)  # The request has filled a cache.
         ]
-        codes = codes_of(response)
         if own and not self._reports_failure(codes):
             self._codes.setdefault(route, codes)
             return own
@@ -80,6 +82,8 @@ class Effects:
 
         A refused request may still write, for example to count a wrong password.
         """
+        if any(name in self._statuses and value.isdecimal() and int(value) >= 400 for name, value in codes):
+            return True
         counts = Counter(code for each in self._codes.values() for code in each)
         agreed = dict(code for code, count in counts.items() if count >= max(_ROUTES_MIN, 0.8 * len(self._codes)))
         return any(agreed.get(name, value) != value and value in self._idle_codes[name] for name, value in codes)

@@ -1,7 +1,7 @@
 """Turns the output of a ``login`` command into headers, and tells whether they are still accepted.
 
 A *probe* is a GET request whose response depends on the login. A login works if that response differs from the one
-without a login, and from the one with a misspelled token. So the names of an API's fields do not matter.
+with a misspelled token. So the names of an API's fields do not matter, and the route may also be open without a login.
 """
 
 import asyncio
@@ -68,19 +68,21 @@ async def verified_login(output: str, document: Document, app: str, send: Send) 
     """Return the login in a command's output, or None if no route responds differently with it."""
     candidates = list(header_candidates(output, document))
     weaker = None
-    for probe in document.plain_reads(app) if candidates else ():
-        anonymous = await probed(probe, send)
-        for headers in candidates if anonymous else ():
-            response = await probed(_with_headers(probe, headers), send)
-            if not anonymous or not response or response.status >= 300 or _facts(response) <= _facts(anonymous):
+    for probe in document.plain_reads(app):
+        for headers in candidates:
+            right, wrong = _with_headers(probe, headers), _with_headers(probe, _misspelled(headers))
+            response = await probed(right, send)
+            if not response:
+                break
+            refused = await probed(wrong, send) if response.status < 300 else None
+            if not refused or _facts(response) <= _facts(refused):
                 continue
             # The repetitions show the values that differ in each response.
-            lines = [headers, _misspelled(headers), _misspelled(headers)]
-            again, *refused = [await probed(_with_headers(probe, each), send) for each in lines]
-            if not again or not refused[0] or not refused[1]:
+            again, refused_again = await probed(right, send), await probed(wrong, send)
+            if not again or not refused_again:
                 continue
-            first, second = _facts(refused[0]), _facts(refused[1])
-            signs = (_facts(response) & _facts(again)) - _facts(anonymous) - first - second
+            first, second = _facts(refused), _facts(refused_again)
+            signs = (_facts(response) & _facts(again)) - first - second
             if lasting := signs & _outline(response):
                 return ApiLogin(headers, probe, lasting, first & second)
             if signs:

@@ -1,12 +1,13 @@
 """Records the requests that are generated for the scenario's ``openapi``.
 
 Up to four successful requests are recorded for each route. A request that deletes the initial rows or ends a login is
-undone. If the login stays invalid after that, the route is left out, and the report says so.
+undone. If the login stays invalid after that, and the route ends a new login too, it is left out, and the report says
+so.
 """
 
 import codecs
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -38,15 +39,14 @@ _FIRST_READS: Final = 5
 
 
 class _StoppedError(Exception):
-    """The time has run out, or a trial has seen enough."""
+    """The time has run out."""
 
 
 class GeneratedRequests:
-    """The scenario's ``openapi``. With ``is_enough``, only a sample is wanted."""
+    """The scenario's ``openapi``."""
 
-    def __init__(self, recorder: Recorder, is_enough: Callable[[], bool] | None) -> None:
+    def __init__(self, recorder: Recorder) -> None:
         self._recorder = recorder
-        self._is_enough = is_enough
         self._scenario = recorder.scenario
         self._app = next(app for app in self._scenario.apps if app.is_web_app).name
         self._logins: list[ApiLogin] = []
@@ -67,7 +67,7 @@ class GeneratedRequests:
         await self._require_temporary_data()
         self._deadline = deadline
         self._tables = Tables(recorder.deployment.traffic.catalog, await recorder.application.servers.read())
-        operations = [each for each in self._document.usable if not self._scenario.skips(str(each))]
+        operations = self._document.usable
         reads = [each for each in self._document.plain_operations if each in operations]
         reads = [each for each in reads if not any(field.is_required for field in each.fields)][:_FIRST_READS]
         filler = Filler(self._app, self._tables, self._ids)
@@ -78,8 +78,7 @@ class GeneratedRequests:
                 await Strategy(some, filler, probes, self._send).run()
             has_finished = True
         recorder.report_unrecorded()
-        if has_finished or not self._is_enough:
-            self._report(has_finished=has_finished)
+        self._report(has_finished=has_finished)
 
     # ---- The document and the logins
 
@@ -90,7 +89,9 @@ class GeneratedRequests:
         status, output = await self._run(openapi.reading_command(path, result), "reading the OpenAPI document")
         if status:
             raise UsageError(f"{where}: {output.strip()}")
-        self._document = openapi.load(result)
+        document = openapi.load(result)
+        wanted = [each for each in document.operations if not self._scenario.skips(str(each))]
+        self._document = document._replace(operations=wanted)
         unread = [f"{route} ({reason})" for route, reason in self._document.unread if not self._scenario.skips(route)]
         if unread:
             self._recorder.gaps.append(
@@ -173,11 +174,11 @@ class GeneratedRequests:
     # ---- One request
 
     async def _send(
-        self, operation: ApiOperation, request: WebRequest, login: int, is_needed: bool
+        self, operation: ApiOperation, request: WebRequest, login: int, is_needed: bool, *, has_new_login: bool = False
     ) -> RequestResult | None:
         recorder, route = self._recorder, str(operation)
         is_late = now() > self._deadline and recorder.writing_routes
-        if is_late or now() > self._deadline + self._scenario.timeout or (self._is_enough and self._is_enough()):
+        if is_late or now() > self._deadline + self._scenario.timeout:
             raise _StoppedError
         attempt = await recorder.attempt(self._with_login(request, login), route)
         if attempt is None:
@@ -205,9 +206,11 @@ class GeneratedRequests:
             if has_succeeded or (is_read and response.status < 300):
                 self._ids.learn(response)
         if has_ended_login and (ended := await self._ended_logins()):
-            # The process remembers that the login has ended, so a replay would break all later ones.
             for index in ended:
                 self._logins[index] = await self._log_in(self._scenario.logins[index])
+            if not has_new_login:  # The token may just have expired.
+                return await self._send(operation, request, login, is_needed, has_new_login=True)
+            # The process remembers that the login has ended, so a replay would break all later ones.
             self._ending_login.add(route)
             self._successes.pop(route, None)
             recorder.drop(route)
@@ -241,9 +244,10 @@ class GeneratedRequests:
         recorder, document = self._recorder, self._document
         routes = {str(each) for each in document.operations if each.method not in SAFE_METHODS}
         # The other sources have been recorded earlier.
-        writes = [each.request for each in recorder.requests if not each.route and any(s.is_effect for s in each.steps)]
+        others = [each for each in recorder.requests if not each.route and each.status < HTTPStatus.BAD_REQUEST]
+        writes = [each.request for each in others if any(step.is_effect for step in each.steps)]
         done = {*+self._successes, *(str(document.operation_of(request)) for request in writes)}
-        wanted = sorted(route for route in routes - done - self._ending_login if not self._scenario.skips(route))
+        wanted = sorted(routes - done - self._ending_login)
         failed = {route: self._responses[route] for route in wanted if route in self._responses}
         success_count = len(routes & done)
         if failed:
@@ -258,7 +262,7 @@ class GeneratedRequests:
             recorder.limits.append(f"Routes that have ended the login: {', '.join(sorted(self._ending_login))}.")
         usable = set(map(str, document.usable))
         if not has_finished and (untried := [route for route in wanted if route in usable - failed.keys()]):
-            recorder.gaps.append(f"These routes, because a third of the budget had passed: {', '.join(untried)}.")
+            recorder.gaps.append(f"These routes, because the time for recording had ended: {', '.join(untried)}.")
         refused = [response for response in failed.values() if self._is_refusal(response)]
         if len(refused) > success_count:
             recorder.gaps.append(
