@@ -62,8 +62,9 @@ runs:
         if [ "$INPUT_ALLOW_PARTIAL" = true ]; then options+=(--allow-partial); fi
         status=0
         "$RUNNER_TEMP/quorate/bin/quorate" explore "${options[@]}" -- "$INPUT_SCENARIO" || status=$?
-        # The empty report of a search that has failed must not close the earlier alerts as fixed.
-        if grep -qs '^ *"executionSuccessful": true' "$reports/explore.sarif"; then
+        # An upload closes a branch's earlier alerts as fixed, so outside a pull request it needs a complete search.
+        if grep -qs '^ *"executionSuccessful": true' "$reports/explore.sarif" &&
+          { [ -n "${GITHUB_BASE_REF:-}" ] || grep -qs '^ *"complete": true' "$reports/explore.json"; }; then
           echo "finished=true" >> "$GITHUB_OUTPUT"
         fi
         exit "$status"
