@@ -1,9 +1,9 @@
 """Distributes the experiments among the runners, and skips the runs whose results are already known.
 
 A budget may end the search at any time, so the order matters. The findings of the previous search come first. In the
-first round, every route, worker and timer gets its most promising race, every worker a crash and a refusal, and every
-heartbeat and effect a lost response. The other races follow, and then the other faults. With a budget, races and faults
-share the time.
+first round, every route, worker and timer gets its most promising race. Every worker also gets a race at its claim, a
+crash and a refusal, and every heartbeat and effect gets a lost response. The other races follow, and then the other
+faults. With a budget, races and faults share the time.
 """
 
 import asyncio
@@ -88,7 +88,7 @@ class _Entry:
 
     @cached_property
     def subjects(self) -> set[order.Subject]:
-        return order.subjects(self.experiment)
+        return order.subjects(self.experiment, self.oracle.case.profile.polled)
 
 
 @dataclass
@@ -260,7 +260,7 @@ class Scheduler:
         avoids_pairs = self._pair_yields[False] > self._pair_yields[True]
         # There may be hundreds of effects, and a fault may need a restart, so they must leave time for races.
         effects = () if self._has_budget and self._are_races_due else ("effect",)
-        for kinds in ("route", "jobs", "crash", "error", "loop", "timers"), effects:
+        for kinds in ("route", "jobs", "claim", "crash", "error", "loop", "timers"), effects:
             entries = [
                 entry for entry in self._queue if any(part.kind in kinds for part in entry.subjects - self._tested)
             ]

@@ -46,7 +46,7 @@ def test_looking_for_timers_that_do_not_exist_leaves_time_for_the_races(tmp_path
     assert sum(outcome.race for outcome in result.outcomes) > 2 * len(routes)
 
 
-def test_a_workers_own_effect_is_paused_before_the_bookkeeping_of_its_queue(tmp_path: Path) -> None:
+def test_a_workers_own_effect_and_then_its_claim_are_paused_before_any_fault(tmp_path: Path) -> None:
     async def ship(process: Process) -> None:
         if await process.get("job") == "waiting":
             await process.set(job="running")
@@ -56,6 +56,8 @@ def test_a_workers_own_effect_is_paused_before_the_bookkeeping_of_its_queue(tmp_
     apps = {"web": Program({"order": programs.enqueue}), "worker": programs.polling(ship)}
     result = Simulation(apps, "later = false").search(tmp_path)
     assert result.outcomes[0].point == "worker: redis INCR parcels"
+    first_fault = [outcome.race for outcome in result.outcomes].index(False)
+    assert "worker: redis SET job" in [outcome.point for outcome in result.outcomes[:first_fault]]
 
 
 @pytest.mark.parametrize("is_recorded", [False, True])

@@ -14,13 +14,14 @@ had to wait for a lock. A second worker must have looked for work during the pau
 lock in a statement that a running worker sends too.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from quorate.explore.application import traffic
 from quorate.explore.application.deployment import SecondCopyError
 from quorate.explore.application.traffic import Call
 from quorate.explore.application.workload import OCCURRENCES, AppTraits, Later, Point, Step, Workload
+from quorate.explore.common import waits
 from quorate.explore.common.footprints import Footprint, union
 from quorate.explore.run.experiment import Experiment, ExperimentKind, Surroundings
 from quorate.explore.run.run import Run
@@ -165,6 +166,8 @@ async def compete(experiment: Experiment, run: Run) -> str | None:
     Return None if it really raced with the paused request, and otherwise the reason why it did not.
     """
     job = {step.point for step in run.trace.steps if not step.in_request}
+    usual = run.case.effects(str(experiment.schedule[-1]))
+    has_work_left = not run.has_had(usual)
     try:
         await run.deployment.start_second_copies(experiment.second_copies, run.thawable(experiment.second_copies))
     except SecondCopyError as error:
@@ -175,7 +178,7 @@ async def compete(experiment: Experiment, run: Run) -> str | None:
         return str(error)
     if experiment.competitor:
         return await _run_action(experiment, run)
-    return await _let_workers_run(experiment, run, job)
+    return await _let_workers_run(experiment, run, job, lambda: has_work_left and run.has_had(usual))
 
 
 def _waits_like_a_worker(experiment: Experiment, run: Run, job: Collection[Point]) -> bool:
@@ -206,10 +209,15 @@ async def _run_action(experiment: Experiment, run: Run) -> str | None:
     return f"{experiment.competitor} {state}, and sent no conflicting request during the pause"
 
 
-async def _let_workers_run(experiment: Experiment, run: Run, job: Collection[Point]) -> str | None:
+async def _let_workers_run(
+    experiment: Experiment, run: Run, job: Collection[Point], is_taken_over: Callable[[], bool]
+) -> str | None:
     deployment, task = run.deployment, experiment.schedule[-1]
     await deployment.wait_at_most(task.wait if isinstance(task, Later) else 0.0)
-    await deployment.wait_until_idle(run.longest_sleep)
+    # A pause that outlasts its client's timeout shows a failed request, so it ends once the others have done its work.
+    await deployment.wait_until(
+        lambda: deployment.is_idle(waits.QUIET_MIN if is_taken_over() else run.longest_sleep), sleep=run.longest_sleep
+    )
     for app in experiment.second_copies:
         copy = deployment.second_copies[app]
         sent = [call for call in run.trace.after_hit if call.tap is copy.tap and call.footprint]

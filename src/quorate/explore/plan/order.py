@@ -42,14 +42,17 @@ def experiments(
 class Subject(NamedTuple):
     """A part of the application. Each part gets its most promising experiment before any part gets a second."""
 
-    kind: Literal["route", "jobs", "timers", "crash", "error", "loop", "effect"]
+    kind: Literal["route", "jobs", "claim", "timers", "crash", "error", "loop", "effect"]
     name: str
     """The route or action, the app that runs the jobs or timers, or the point of a write in a worker's loop or of any
     other effect."""
 
 
-def subjects(experiment: Experiment) -> set[Subject]:
-    """Return the parts of the application for which an experiment can stand in the first round."""
+def subjects(experiment: Experiment, polled: Footprint) -> set[Subject]:
+    """Return the parts of the application for which an experiment can stand in the first round.
+
+    ``polled`` is the data that the idle apps touch.
+    """
     task, step = experiment.schedule[-1], experiment.step
     if experiment.kind is LOST_RESPONSE:
         return {_subject_of(step)}
@@ -62,7 +65,9 @@ def subjects(experiment: Experiment) -> set[Subject]:
     if isinstance(task, Later):
         return {Subject("timers", step.point.app)}
     if not step.in_request:
-        return {Subject("jobs", step.point.app)}
+        # A job's first pause in the polled data lies between looking for the job and taking it.
+        is_claim = _is_in_queue(step, polled) and bool(experiment.second_copies) and not experiment.competitor
+        return {Subject(kind, step.point.app) for kind in (("jobs", "claim") if is_claim else ("jobs",))}
     return routes(filter(None, [task, experiment.competitor]))
 
 
@@ -71,9 +76,7 @@ def subjects_of(workload: Workload) -> set[Subject]:
     workers = {step.point.app for step in workload.effects if not step.in_request}
     return {
         *routes(map(str, workload.schedule)),
-        *(Subject("jobs", app) for app in workers),
-        *(Subject("crash", app) for app in workers),
-        *(Subject("error", app) for app in workers),
+        *(Subject(kind, app) for kind in ("jobs", "claim", "crash", "error") for app in workers),
         *map(_subject_of, [*workload.effects, *workload.heartbeats]),
     }
 
@@ -81,6 +84,10 @@ def subjects_of(workload: Workload) -> set[Subject]:
 def _subject_of(effect: Step) -> Subject:
     """Tell a heartbeat and the claim of a job from the other effects, of which there may be hundreds."""
     return Subject("loop" if effect.is_heartbeat or effect.is_poll else "effect", str(effect.point))
+
+
+def _is_in_queue(step: Step, polled: Footprint) -> bool:
+    return not step.in_request and step.footprint.shares_data_with(polled)
 
 
 def routes(actions: Iterable[str]) -> set[Subject]:
@@ -93,8 +100,7 @@ def priority(experiment: Experiment, polled: Footprint) -> tuple[int, bool, bool
     needs_restarts = isinstance(experiment.schedule[-1], Later)
     # A worker's requests to the data that it polls usually come from its queue library, which is better tested than the
     # application's own code.
-    is_in_queue = not step.in_request and step.footprint.shares_data_with(polled)
-    disturbs_queue = is_in_queue and (experiment.kind.is_race or experiment.kind is REFUSAL)
+    disturbs_queue = _is_in_queue(step, polled) and (experiment.kind.is_race or experiment.kind is REFUSAL)
     # A race between two different actions is easier to understand than a race of an action with itself. It runs first,
     # so that the report shows it.
     is_with_itself = experiment.competitor in experiment.schedule

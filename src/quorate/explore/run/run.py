@@ -108,7 +108,7 @@ class Run:
         """The assumption that the experiment has broken. Some kinds learn that only from the run."""
         self.profile = case.profile
         self.restarts = case.profile.restarts
-        self._case = case
+        self.case = case
         self._has_passed_time = False
         self._open_callers = ExitStack()
 
@@ -116,7 +116,7 @@ class Run:
 
     def call(self, action: str, entrance: int = 0) -> Caller:
         """Start an action, which ``close`` kills if it is still running."""
-        caller = self._open_callers.enter_context(closing(Caller(self.deployment, self._case, action, entrance)))
+        caller = self._open_callers.enter_context(closing(Caller(self.deployment, self.case, action, entrance)))
         self.callers.append(caller)
         return caller
 
@@ -131,9 +131,9 @@ class Run:
     async def act(self, action: str, entrance: int = 0, silence: float = 0.0) -> Caller:
         """Run an action, and wait until its background work has finished too."""
         self.traffic.begin_task()
-        with closing(Caller(self.deployment, self._case, action, entrance)) as caller:
+        with closing(Caller(self.deployment, self.case, action, entrance)) as caller:
             await self.deployment.wait_until(caller.has_ended)
-        if action in self._case.habits and self._case.habits[action].is_synchronous:
+        if action in self.case.habits and self.case.habits[action].is_synchronous:
             await self.deployment.wait_until_idle(waits.SETTLE)
             if not self._may_go_on():
                 return caller
@@ -148,22 +148,22 @@ class Run:
     @property
     def quiet(self) -> float:
         """The seconds of silence after which background work counts as finished."""
-        return self.deployment.silence_after(self._case.usual_sleep)
+        return self.deployment.silence_after(self.case.usual_sleep)
 
     @property
     def longest_sleep(self) -> float:
         """A more cautious version of ``quiet``."""
-        return self.deployment.silence_after(self._case.longest_sleep)
+        return self.deployment.silence_after(self.case.longest_sleep)
 
     @property
     def is_synchronous(self) -> bool:
         """Whether the work of this run ends with its last response."""
-        return self._case.is_synchronous and not self._may_go_on()
+        return self.case.is_synchronous and not self._may_go_on()
 
     def _may_go_on(self) -> bool:
         """Return whether this run has left the ways in which synchronous actions were seen to start no further work."""
         steps = self.trace.steps
-        usual = {point for habit in self._case.habits.values() if habit.is_synchronous for point in habit.effects}
+        usual = {point for habit in self.case.habits.values() if habit.is_synchronous for point in habit.effects}
         may_wake_worker = bool(self.profile.background_apps) and not effects_of(steps).keys() <= usual
         return self._has_passed_time or may_wake_worker or not all(step.in_request for step in steps)
 
@@ -198,7 +198,7 @@ class Run:
 
     async def wait_for_usual_effects(self, action: str) -> None:
         """Wait longer if an action has done less than usual, because an app may sleep longer than it did at first."""
-        habit = self._case.habits.get(action)
+        habit = self.case.habits.get(action)
         if habit and not habit.is_synchronous and not self.has_had(habit.effects):
             await self.deployment.wait_at_most(self.deployment.timer_wait, lambda: self.has_had(habit.effects))
             await self.deployment.wait_until_idle(self.quiet)
@@ -208,7 +208,7 @@ class Run:
 
     async def wait_until_blocked(self, caller: Caller) -> None:
         """Wait until an action and its background work have ended, or are blocked by a paused request."""
-        steps, usual_effects = self.trace.steps, self._case.effects(caller.name)
+        steps, usual_effects = self.trace.steps, self.case.effects(caller.name)
 
         def is_blocked() -> bool:
             if caller.has_ended():
