@@ -1,10 +1,11 @@
 """A read fails. The application may fail too, or read again, but it must not act as if there were no data.
 
-In SQL, the read fails as a cancelled query. The first read of data that a request writes also fails when the request is
+In SQL, the read fails as a cancelled query. The first reads of data that a request writes also fail when the request is
 repeated. If a Redis client repeats the read at once, it fails again. These experiments run last.
 """
 
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import Final
 
 from quorate.explore.application.events import Role
@@ -39,7 +40,7 @@ class FailedRead(ExperimentKind):
             # If an action writes nothing, one of its reads may be the reason.
             if _is_read(step) and (precedes_write or not workload.effects):
                 yield Experiment(workload.schedule, FAILED_READ, step)
-        if (check := _check_for_own_write(workload)) and not workload.is_timer:
+        for check in () if workload.is_timer else _checks_for_own_write(workload):
             yield Experiment((*workload.schedule, workload.schedule[-1]), FAILED_READ, check)
 
     async def prepare(self, experiment: Experiment, run: Run) -> Target:
@@ -70,11 +71,11 @@ def _is_read(step: Step) -> bool:
     return (is_query or not step.footprint.writes) and not (step.is_effect or step.is_poll)
 
 
-def _check_for_own_write(workload: Workload) -> Step | None:
-    """Return the read that would tell a repeated request that its work is done. The first time, it finds nothing."""
+def _checks_for_own_write(workload: Workload) -> list[Step]:
+    """Return the reads that may tell a repeated request that its work is done. The first time, they find nothing."""
     written = Footprint(writes=workload.footprint.writes)
-    first = next((step for step in workload.steps if step.footprint.conflicts_with(written)), None)
-    return first if first and first.in_request and _is_read(first) and workload.effects else None
+    conflicting = (step for step in workload.steps if step.footprint.conflicts_with(written))
+    return list(takewhile(lambda step: step.in_request and _is_read(step), conflicting)) if workload.effects else []
 
 
 def _error(exchange: Exchange, name: str) -> Fault:

@@ -27,7 +27,7 @@ from quorate.explore.services.large_table import BASELINE
 from quorate.faults import kinds
 from quorate.faults.policy import Exchange, Fault
 
-_ASKS_FOR_POSITION: Final = re.compile(r"replay_(lsn|location)|gtid|_pos_wait|^WAIT\b", re.I)
+_ASKS_FOR_POSITION: Final = re.compile(r"(?is)(?!.*replay_timestamp).*(replay_(lsn|location)|gtid|_pos_wait)|WAIT\b")
 """Matches the requests that ask which commits a replica has. The server's answer shows no lag, so they end it.
 
 A lag in seconds is no such answer, because a replica that is only just behind lacks a commit too.
@@ -97,7 +97,7 @@ class _Lag:
         return call.replica == self.replica and bool(call.footprint) and not (call.footprint.writes or self._has_ended)
 
     def hold_request(self, call: Call, _: Exchange) -> Fault | None:
-        self._has_ended |= bool(_ASKS_FOR_POSITION.search(call.request.text))
+        self._has_ended |= bool(_ASKS_FOR_POSITION.match(call.request.text))
         if not (self._is_read(call) or (self._held and call.footprint)) or call.request.blocking:
             return None
         self._held.append((call, self._hold()))
