@@ -30,7 +30,7 @@ def has_expired_lease(result: Result) -> bool:
     return Anomaly.EXPIRED_LEASE in [finding.outcome.cause.anomaly for finding in result.findings]
 
 
-@pytest.mark.parametrize(("lease", "other"), [(0, 30 * 86400), (600, 60)])
+@pytest.mark.parametrize(("lease", "other"), [(0, 30 * 86400), (600, 60), (0, 10)])
 def test_another_time_in_a_claimed_row_does_not_hide_its_lease(tmp_path: Path, lease: int, other: int) -> None:
     async def sell(process: Process) -> None:
         now = int(process.time())
@@ -65,22 +65,43 @@ def test_a_short_lock_does_not_hide_the_lease_of_a_job(tmp_path: Path) -> None:
     assert has_expired_lease(Simulation(apps, "ignore = ['locks']", schema=schema).search(tmp_path))
 
 
-def test_a_timer_that_fires_during_the_pause_is_no_damage(tmp_path: Path) -> None:
+def test_a_timer_that_fires_during_the_pause_is_only_a_doubt(tmp_path: Path) -> None:
     async def order(process: Process) -> None:
         async with process.transaction() as sql:
             await sql("INSERT INTO jobs (state) VALUES (0)")
-            await sql(f"INSERT INTO reminders (due, sent) VALUES ({int(process.time()) + 3600}, 0)")
+            await sql(f"INSERT INTO rentals (due, hours) VALUES ({int(process.time()) + 3600}, 0)")
 
     async def ship(process: Process) -> None:
         await process.sql("UPDATE jobs SET state = 1 WHERE state = 0 RETURNING id")
         for (job,) in await process.sql("SELECT id FROM jobs WHERE state = 1"):
             await process.sql(f"UPDATE jobs SET state = 2 WHERE id = {job} AND state = 1")
 
-    async def remind(process: Process) -> None:
-        await process.sql(f"UPDATE reminders SET sent = 1 WHERE sent = 0 AND due < {int(process.time())}")
+    async def bill(process: Process) -> None:
+        now = int(process.time())
+        await process.sql(f"UPDATE rentals SET hours = hours + 1, due = {now + 3600} WHERE due < {now}")
 
-    schema = f"CREATE TABLE jobs ({KEY}, state int); CREATE TABLE reminders ({KEY}, due int, sent int)"
-    apps = {"web": Program({"order": order}), "worker": polling(ship), "cron": polling(remind)}
+    schema = f"CREATE TABLE jobs ({KEY}, state int); CREATE TABLE rentals ({KEY}, due int, hours int)"
+    apps = {"web": Program({"order": order}), "worker": polling(ship), "cron": polling(bill)}
     result = Simulation(apps, schema=schema).search(tmp_path)
-    assert "long pause" in [outcome.fault for outcome in result.outcomes]
-    assert (result.findings, result.doubts, result.is_complete) == ([], [], True)
+    assert not has_expired_lease(result)
+    assert "long pause" in [outcome.fault for outcome in result.outcomes if outcome.guesses]
+
+
+def test_a_timer_that_resets_the_data_does_not_excuse_a_lost_update(tmp_path: Path) -> None:
+    async def use(process: Process) -> None:
+        now = int(process.time())
+        if not await process.sql(f"UPDATE locks SET until = {now + 10} WHERE until < {now} RETURNING id"):
+            raise RejectionError
+        async with process.transaction() as sql:
+            [[used]] = await sql("SELECT used FROM quotas")
+            await sql(f"UPDATE quotas SET used = {(used or 0) + 1}, since = {now}")
+            await sql("UPDATE locks SET until = 0")
+
+    async def reset(process: Process) -> None:
+        await process.sql(f"UPDATE quotas SET used = 0 WHERE used > 0 AND since < {int(process.time()) - 3600}")
+
+    schema = f"""CREATE TABLE locks ({KEY}, until int); INSERT INTO locks VALUES (1, 0);
+        CREATE TABLE quotas ({KEY}, used int, since int); INSERT INTO quotas VALUES (1, 0, 0)"""
+    apps = {"web": Program({"use": use}), "cron": polling(reset)}
+    result = Simulation(apps, "ignore = ['locks', 'quotas.since']", schema=schema).search(tmp_path)
+    assert "long pause" in [outcome.fault for outcome in result.outcomes if outcome.guesses]

@@ -94,6 +94,12 @@ def test_a_read_fails_also_when_its_statement_is_sent_again(tmp_path: Path) -> N
     assert planned(tmp_path, "failed read", steps) == [("user", "")] * 2
 
 
+def test_each_check_of_a_repeated_request_fails() -> None:
+    steps = [read("account"), read("bonus"), write("bonus"), write("account")]
+    experiments = order.experiments([Workload(("a",), steps)], APPS, races=False)
+    assert [each.step for each in experiments if each.schedule == ("a", "a")] == steps[:2]
+
+
 def test_a_read_after_the_last_write_does_not_fail(tmp_path: Path) -> None:
     assert planned(tmp_path, "failed read", [read("limit"), write("stock"), read("total")]) == [("limit", "")]
 
@@ -116,8 +122,14 @@ def test_the_record_of_a_second_app_is_late_too(tmp_path: Path) -> None:
 
 def test_only_a_call_to_another_app_is_late(tmp_path: Path) -> None:
     reserve, charge = (write(path, "POST", service="http") for path in ("/reserve", "/charge"))
-    late = planned(tmp_path, "late request", [write("items", app="stock"), reserve, charge])
+    late = planned(tmp_path, "late request", [write("items", app="stock"), reserve, write("orders"), charge])
     assert late == [("/reserve", "")] * 2  # The second waits for the worker.
+
+
+def test_each_of_two_parallel_calls_is_late(tmp_path: Path) -> None:
+    calls = [write(path, "POST", service="http") for path in ("/reserve", "/charge")]
+    late = planned(tmp_path, "late request", [write("items", app="stock"), write("cards", app="stock"), *calls])
+    assert {call for call, _ in late} == {"/reserve", "/charge"}
 
 
 def test_a_replica_lags_behind_the_commits_that_it_is_asked_for(tmp_path: Path) -> None:

@@ -18,12 +18,15 @@ from quorate.faults import kinds
 class LateRequest(ExperimentKind):
     """Delivers a call although its client has gone, as a proxy or the queue of a busy server does."""
 
+    lets_time_pass = True
+
     @classmethod
     def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
         for index, step in enumerate(workload.steps):
-            # A step is recorded at its response, so the steps of the called app come just before it.
+            # A step is recorded at its response, so the called app's steps precede it. So may a parallel call.
             earlier = reversed(workload.steps[:index] if step.point.service == "http" and not step.is_poll else ())
-            meanwhile = takewhile(lambda other: other.point.app != step.point.app, earlier)  # noqa: B023
+            stored = (other for other in earlier if other.point.service != "http" or other.point.app != step.point.app)
+            meanwhile = takewhile(lambda other: other.point.app != step.point.app, stored)  # noqa: B023
             if any(other.is_effect and surroundings.apps[other.point.app].is_web_app for other in meanwhile):
                 call = f"{step.point.operation} {step.point.resources}"
                 late = Experiment(

@@ -3,8 +3,8 @@
 A lease is a Redis key with a TTL, a time in a claimed row, or any claim that a worker has left in the data. The
 requests only show where one may be held. The data during the pause shows whether there is one, and when it ends.
 
-If several leases are held, all end, and the finding names the shortest. If the data does not show the lease's end, five
-hours pass. A worker that holds a lock also meets a second job.
+If several leases are held, all end, and the finding names the shortest. Only a TTL shows for certain when a lease ends,
+so five hours pass for any other. A worker that holds a lock also meets a second job.
 """
 
 import math
@@ -31,13 +31,13 @@ _LEASE_WORD: Final = re.compile("lease|lock|claim|expir|until|deadline|timeout|h
 class _Lease(NamedTuple):
     assumption: Assumption
     is_on_server: bool
-    """Whether only its server's clock can end it."""
-    pause: int = waits.LEASE
-    """The seconds after which it has ended, whichever of its times is the lease's."""
+    """Whether it is a TTL, which only its server's clock can end."""
 
 
 class LongPause(ExperimentKind):
     """Lets the lease of a frozen process end. Its timers do not fire, so it neither renews nor times out."""
+
+    lets_time_pass = True
 
     @classmethod
     def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
@@ -66,8 +66,7 @@ class LongPause(ExperimentKind):
             copy.process.freeze()
             run.traffic.note(copy.tap.name, tr("freezes until its lease has ended"))
         try:
-            is_on_server = all(lease.is_on_server for lease in leases)
-            await _let_lease_end(run, max(lease.pause for lease in leases), is_on_server=is_on_server)
+            await _let_leases_end(run, leases)
             untested_reason = await compete(experiment, run)
             if not experiment.competitor and not untested_reason:
                 await _wait_for_successor(experiment, run)
@@ -140,9 +139,7 @@ async def _lease(claim: Step, run: Run) -> _Lease | None:
         if ends:
             seconds, entry = min(ends, key=lambda end: (end[1].ttl is None, end[0]))
             assumption = Assumption(Anomaly.EXPIRED_LEASE, stable_resource(entry), math.ceil(seconds))
-            return _Lease(
-                assumption, bool(entry.ttl), math.ceil(seconds if entry.ttl else max(end for end, _ in ends)) + 1
-            )
+            return _Lease(assumption, is_on_server=bool(entry.ttl))
     # If the data has only the start of a lease, its length is a setting of the application.
     started = [entry for entry in claimed if any(abs(time - now) < waits.SLOW_TIMER for time in stored_times([entry]))]
     if not started and not claim.in_request:
@@ -160,10 +157,12 @@ def _remaining(entry: DataEntry, now: float) -> list[float]:
     return [entry.ttl] if entry.ttl else [seconds for seconds in nearest if seconds > 1]
 
 
-async def _let_lease_end(run: Run, seconds: int, *, is_on_server: bool) -> None:
+async def _let_leases_end(run: Run, leases: Sequence[_Lease]) -> None:
     """Move the wall clocks. The sessions of the running processes must not end, so their servers keep their time."""
     deployment, clocks = run.deployment, run.deployment.application.clocks
     assert clocks is not None
+    is_on_server = all(lease.is_on_server for lease in leases)
+    seconds = max(lease.assumption.seconds for lease in leases) + 1 if is_on_server else waits.LEASE
     apps = run.profile.recovering_apps if is_on_server else deployment.first_copies.keys()
     may_go_back = not apps or (apps <= run.profile.recovering_apps and run.restarts.allow_clock_to_go_back)
     deployment.go_ahead()

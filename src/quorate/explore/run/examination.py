@@ -30,7 +30,6 @@ from quorate.explore.common.footprints import stable_name
 from quorate.explore.common.language import tr
 from quorate.explore.explain import library_data
 from quorate.explore.explain.anomalies import explain
-from quorate.explore.explain.causes import Anomaly
 from quorate.explore.explain.findings import ExperimentOutcome, Severity, Verdict
 from quorate.explore.explain.known_findings import Known
 from quorate.explore.explain.ranking import severity_of
@@ -97,6 +96,8 @@ class Examination:
         self._excuses_bookkeeping = False
         self._timers_data: set[str] = set()
         """The resources that no fault-free run changes, and that have begun to differ only during the recovery."""
+        self._aged_data: set[str] = set()
+        """The resources that change in a fault-free run too, if it lasts as long as the experiment."""
         self._usual_events: Sequence[Event] = ()
         """The events of a fault-free run with their stacks, if those of the replay do not show who writes what."""
         self.experiment = experiment
@@ -230,6 +231,8 @@ class Examination:
             checker = replace(checker, before_recovery=self._snapshots[0].observation.data)
         if self._excuses_bookkeeping:
             checker = self._with_bookkeeping(checker, snapshot)
+        if not snapshot.recovery:
+            checker = replace(checker, library_data={*checker.library_data, *self._aged_data})
         actions, difference, excuses = checker.compare(snapshot.observation)
         verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
         duration = now() - self._started_at
@@ -328,9 +331,27 @@ class Examination:
                 await oracle.repeat(runner, experiment)
             else:
                 await oracle.repeat(runner, experiment, experiment.second_copies)
-        if self._is_wrong() and self._has_time_changed_the_difference():
+        if self._is_wrong() and experiment.kind.lets_time_pass:
+            await self._learn_aged_data()
+        if self._is_wrong() and not experiment.has_race and self._has_time_changed_the_difference():
             recovery = self._snapshots[-1].recovery
             await oracle.prepare(runner, [(*schedule, *recovery) for schedule in experiment.serial_schedules])
+
+    async def _learn_aged_data(self) -> None:
+        """Make a difference a doubt if timers change that data. They may have caused it, or may hide real damage."""
+        runner, first = self._runner, self._snapshots[0]
+        # Without a competitor, the experiment waits for the timers of a successor or of a sweeper.
+        speed = waits.FAST_CLOCK if runner.uses_fast_clock and not self.experiment.competitor else 1
+        later = Later(first.clock_shift, speed)
+        if later.moves_clock and runner.profile.recovering_apps:
+            changed = await self.oracle.changed_by_time(runner, self.experiment, later)
+            difference = self._compare(first).difference
+            # A doubled row stays a bug, even if a retention period deletes both copies later.
+            self._aged_data = changed - {
+                change.entry.resource
+                for change in (difference.changes if difference else ())
+                if change.kind is ChangeKind.DOUBLED
+            }
 
     async def _run_on_new_processes(self) -> None:
         """Repeat the experiment on new processes, because the old ones also failed in a fault-free run.
@@ -344,15 +365,13 @@ class Examination:
         self._runner.replace_processes()
 
     def _has_time_changed_the_difference(self) -> bool:
-        """Return whether advancing the clock has removed or changed a part of the difference, or may have caused it.
+        """Return whether advancing the clock has removed or changed a part of the difference.
 
         If so, the last state should be compared with fault-free runs in which the same time has passed.
         """
         first, last = (self._compare(self._snapshots[index]).difference for index in (0, -1))
         has_aged = any(later.seconds for later in self._snapshots[-1].recovery)
-        assumption = self._snapshots[0].run.assumption
-        has_waited = assumption is not None and assumption.anomaly in (Anomaly.EXPIRED_LEASE, Anomaly.LATE_REQUEST)
-        if not (first and last and has_aged) or (set(first.changes) <= set(last.changes) and not has_waited):
+        if not (first and last and has_aged) or set(first.changes) <= set(last.changes):
             return False
         # A doubled row stays a bug, even if a retention period deletes both copies later.
         return not any(change.kind is ChangeKind.DOUBLED for change in first.changes)

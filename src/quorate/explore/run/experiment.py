@@ -52,6 +52,8 @@ class ExperimentKind(ABC):
     expires_session: ClassVar[bool] = False
     fails_over: ClassVar[bool] = False
     """Whether another server takes over, which the application must then find."""
+    lets_time_pass: ClassVar[bool] = False
+    """Whether it lasts for so long that the apps' timers may fire."""
     keeps_order: ClassVar[bool] = False
     """Whether the competitor follows the task, so that only this order gives the right result."""
     reorders: ClassVar[bool] = False

@@ -110,7 +110,7 @@ class Oracle:
                 runs.append(Observation((), self._seeds[runner]))
             # A race is compared only with runs in which no time has passed for recovery. Otherwise a change that time
             # causes in every run could hide the race's damage.
-            for length in range(1 if experiment.kind.is_race else len(recovery) + 1):
+            for length in range(1 if experiment.has_race else len(recovery) + 1):
                 runs += [
                     recording.observation for recording in self._recordings[runner, (*schedule, *recovery[:length])]
                 ]
@@ -153,6 +153,16 @@ class Oracle:
         worked_on = {name for step in run.workload.effects if not step.in_request for name in step.point.names}
         has_other_work = any(is_named(resource, worked_on) for resource in changed - queues)
         return frozenset(queues if has_other_work else ())
+
+    async def changed_by_time(self, runner: Runner, experiment: Experiment, later: Later) -> set[str]:
+        """Return the resources that change when some time passes after the experiment's actions have run in order."""
+        changed: set[str] = set()
+        length = max(map(len, experiment.serial_schedules))
+        for schedule in [schedule for schedule in experiment.serial_schedules if len(schedule) == length]:
+            await self.prepare(runner, [(*schedule, later)], twice=False)
+            before, after = (self._recordings[runner, each][-1].observation for each in (schedule, (*schedule, later)))
+            changed |= {change.entry.resource for change in changes_between(self.noise, before.data, after.data)}
+        return changed
 
     def _later_reads(self, runner: Runner, schedule: Schedule) -> Sequence[ActionResult]:
         readers = self.case.cached_readers
