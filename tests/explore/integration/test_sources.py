@@ -165,7 +165,8 @@ def test_generated_requests_use_the_ids_in_responses_and_survive_a_logout(tmp_pa
     scenario = api_scenario(tmp_path, f"openapi = '/openapi.json'\nlogin = '''python -c \"{login}\"'''")
     output = " ".join(explore(scenario, 1, "--jobs=1").split())
     assert LOST_LIKE in output
-    assert "3 of the 4 writing routes have succeeded" in output
+    assert "3 of the 5 writing routes have succeeded" in output
+    assert "Routes that have ended the login or its rights: POST /lock." in output
     assert 'POST /login: status 400 {"detail": "Bad Request"}' in output
     assert not (tmp_path / "settings.txt").exists()
 

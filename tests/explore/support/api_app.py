@@ -9,11 +9,12 @@ from fastapi import Depends, FastAPI, HTTPException
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 
 app = FastAPI()
+app.state.is_locked = False
 database: Any = redis.Redis(decode_responses=True)
 
 
 def session(login: Annotated[HTTPAuthorizationCredentials, Depends(HTTPBearer())]) -> str:
-    if not database.exists(f"session:{login.credentials}"):
+    if app.state.is_locked or not database.exists(f"session:{login.credentials}"):
         raise HTTPException(401)
     return f"session:{login.credentials}"
 
@@ -30,6 +31,12 @@ def log_in(password: str) -> dict[str, str]:
 @app.post("/leave")
 def leave(key: Annotated[str, Depends(session)]) -> None:
     database.delete(key)
+
+
+@app.post("/lock", dependencies=[Depends(session)])
+def lock() -> None:
+    """Refuse everyone until the next start."""
+    app.state.is_locked = True
 
 
 @app.get("/me", dependencies=[Depends(session)])

@@ -132,8 +132,7 @@ def test_a_counter_of_all_requests_is_no_success() -> None:
 
 def test_a_refusal_that_writes_is_known_by_the_code_of_other_refusals() -> None:
     effects, added = Effects(), [EntryChange(None, row("attempt", id="1"))]
-    for name in "abc":
-        assert effects.judge(f"POST /{name}", response({"ret": 0}), added)
+    effects.judge("GET /a", response({"ret": 0}, route="GET /a"), [])
     effects.judge("POST /d", response({"ret": 7}), [])
     assert not effects.judge("POST /login", response({"ret": 7}), added)
     assert effects.judge("POST /e", response({"ret": 0}), added)
@@ -144,6 +143,16 @@ def test_a_logged_refusal_is_known_by_the_status_in_its_body() -> None:
     effects.judge("GET /a", response({"ret": 200}, route="GET /a"), [])
     assert not effects.judge("POST /pay", response({"ret": 500}), added)
     assert effects.judge("POST /pay", response({"ret": 200, "price": 500}), added)
+
+
+def test_a_refused_login_shows_which_field_is_a_code() -> None:
+    login = log_in(TOKEN, api(lambda token: {"ret": 0, "page": 1} if token == TOKEN else {"ret": 7}))
+    assert login is not None
+    effects, logged = Effects(), [EntryChange(None, row("errors", id="1"))]
+    effects.refusal_fields |= login.refusal_fields
+    effects.judge("GET /a", response({"ret": 0, "page": 1}, route="GET /a"), [])
+    assert not effects.judge("POST /a", response({"ret": 3}), logged)
+    assert effects.judge("POST /b", response({"ret": 0, "page": 2}), logged)
 
 
 # ---- Values
@@ -188,6 +197,32 @@ def test_a_request_names_an_existing_row() -> None:
     assert filled(ApiOperation("PUT", "/order/{id}/cancel", [Field("orderNo")])).target == b"/order/A%201%2F2/cancel"
 
 
+def test_a_list_of_ids_may_have_brackets_in_its_name() -> None:
+    ids = Field("ids[]", "array", True, parts=[Field("ids[]")])
+    assert filled(ApiOperation("DELETE", "/orders", in_query=[ids])).target == b"/orders?ids%5B%5D=3"
+
+
+def test_an_optional_type_is_not_invented() -> None:
+    assert json.loads(filled(with_body("POST /goods", Field("type"), Field("price", "number"))).body) == {"price": 12.5}
+
+
+def test_the_first_requests_leave_out_an_optional_time() -> None:
+    tables = Tables(Catalog(columns=frozenset(["notes created_at datetime f", "notes body text f"])), [])
+    operation = with_body("POST /notes", Field("createdAt"), Field("body"))
+    assert [*json.loads(Filler("web", tables, KnownIds()).request(operation, "notes", STYLES[0]).body)] == ["body"]
+
+
+def test_a_request_belongs_to_the_oldest_owner_and_refers_to_a_path() -> None:
+    ids = KnownIds()
+    for route in "users/ann", "users/bob", "notes/7":
+        ids.learn(response({"name": route}, route=f"POST /{route.partition('/')[0]}"))
+    filler = Filler("web", Tables(Catalog(columns=frozenset(["notes body text f"])), []), ids)
+    keys = ApiOperation("POST", "/users/{id}/keys", [Field("user")])
+    assert filler.request(keys, "", STYLES[0]).target == b"/users/ann/keys"
+    pin = with_body("POST /notes/pin", Field("name"))
+    assert json.loads(filler.request(pin, "notes", STYLES[2]).body) == {"name": "notes/7"}
+
+
 def test_a_body_that_the_document_lacks_gets_the_columns_of_its_table() -> None:
     columns = frozenset(["notes id integer t", "notes Title text f", "notes is_done boolean f", "notes due date f"])
     tables = Tables(Catalog(columns=columns), [])
@@ -205,6 +240,6 @@ def test_a_form_gets_a_file() -> None:
 def test_the_ids_of_a_collection_are_known_until_they_are_deleted(body: object) -> None:
     ids = KnownIds()
     ids.learn(response(body, route="GET /v1/users?page=1"))
-    assert ids.newest("/v1/users/") == "ann"
+    assert ids.under("/v1/users/") == ["ann"]
     ids.learn(response(None, route="DELETE /v1/users/ann"))
-    assert ids.newest("/v1/users/") is None
+    assert ids.under("/v1/users/") == []

@@ -7,6 +7,7 @@ Status 202 counts as a success too.
 """
 
 import json
+import re
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
@@ -18,8 +19,9 @@ from quorate.explore.requests.changes import EntryChange
 from quorate.explore.requests.references import Column
 from quorate.faults.protocols.http import SAFE_METHODS
 
-_ROUTES_MIN: Final = 3
-"""The number of routes that must agree before something counts as a habit of the API."""
+_SUCCESSES: Final = ("200", "201", "202", "204")
+_ERROR: Final = re.compile(r"[45]\d\d+")
+_READS_MAX: Final = 5
 
 
 def top_level(response: WebExchange) -> dict[str, object]:
@@ -46,12 +48,12 @@ class Effects:
     def __init__(self) -> None:
         self._reads: dict[str, set[Column]] = {}
         """The columns that each reading route has changed."""
-        self._codes: dict[str, set[tuple[str, str]]] = {}
-        """The codes of each route's first success."""
+        self._first_codes: dict[str, set[tuple[str, str]]] = {}
+        """The codes of the first reading routes. These need no id, so most of them succeed."""
         self._idle_codes: dict[str, set[str]] = defaultdict(set)
         """For each field, its values in the responses to writing requests that have changed nothing."""
-        self._statuses: set[str] = set()
-        """The fields in which a reading route has repeated its status 200."""
+        self.refusal_fields: set[str] = set()
+        """The fields that have a number in the response to a wrong login."""
 
     def judge(self, route: str, response: WebExchange, changes: Sequence[EntryChange]) -> list[EntryChange]:
         """Return the changes that are a request's own work. There are none if it has failed."""
@@ -59,7 +61,8 @@ class Effects:
             return []
         is_read, codes = response.method in SAFE_METHODS, codes_of(response)
         if is_read:
-            self._statuses |= {name for name, value in codes if value == "200"}
+            if len(self._first_codes) < _READS_MAX:
+                self._first_codes.setdefault(route, codes)
             self._reads[route] = {column for change in changes for column, _ in change.columns()}
         counts = Counter(column for columns in self._reads.values() for column in columns)
         usual = {column for column, count in counts.items() if count > max(len(self._reads) / 2, 1)}
@@ -70,23 +73,27 @@ class Effects:
             and not _is_log_entry(change, response)
             and not (is_read and change.new and change.new.ttl is not None)  # The request has filled a cache.
         ]
-        if own and not self._reports_failure(codes):
-            self._codes.setdefault(route, codes)
+        if own and not self.reports_failure(response):
             return own
         for name, value in codes if not own and not is_read else ():
             self._idle_codes[name].add(value)
         return []
 
-    def _reports_failure(self, codes: set[tuple[str, str]]) -> bool:
-        """Return whether a response has a failure's code in a field on which the successful routes agree.
+    def reports_failure(self, response: WebExchange) -> bool:
+        """Return whether a response lacks the code that most of the first reads have.
 
-        A refused request may still write, for example to count a wrong password.
+        A refused request may still write, for example to count a wrong password or to log its error.
         """
-        if any(name in self._statuses and value.isdecimal() and int(value) >= 400 for name, value in codes):
-            return True
-        counts = Counter(code for each in self._codes.values() for code in each)
-        agreed = dict(code for code, count in counts.items() if count >= max(_ROUTES_MIN, 0.8 * len(self._codes)))
-        return any(agreed.get(name, value) != value and value in self._idle_codes[name] for name, value in codes)
+        counts = Counter(code for each in self._first_codes.values() for code in each)
+        usual = dict(code for code, count in counts.items() if count > len(self._first_codes) / 2)
+        for name, value in codes_of(response):
+            if usual.get(name, value) == value or _ERROR.fullmatch(usual[name]) or value in _SUCCESSES:
+                continue
+            # The reads may also agree on a field that is no code, such as the number of their page.
+            is_error = usual[name] == "200" and _ERROR.fullmatch(value)
+            if is_error or name in self.refusal_fields or value in self._idle_codes[name]:
+                return True
+        return False
 
 
 def _is_log_entry(change: EntryChange, response: WebExchange) -> bool:

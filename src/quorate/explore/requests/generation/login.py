@@ -52,6 +52,11 @@ class ApiLogin(NamedTuple):
     refusal: Facts
     """The facts of the response to a misspelled token."""
 
+    @property
+    def refusal_fields(self) -> set[str]:
+        """The top-level fields in which a refusal has a number, such as ``code``."""
+        return {name.removeprefix("outline.") for name, value in self.refusal if name.startswith("outline.") and value}
+
     def added_to(self, request: WebRequest) -> WebRequest:
         return _with_headers(request, self.headers)
 

@@ -47,6 +47,10 @@ class ApiOperation(NamedTuple):
         return [*self.in_query, *body]
 
     @property
+    def needs_input(self) -> bool:
+        return any(field.is_required for field in self.fields)
+
+    @property
     def fields(self) -> list[Field]:
         return [*self.in_path, *self.inputs]
 
@@ -74,7 +78,7 @@ class Document(NamedTuple):
     def plain_operations(self) -> list[ApiOperation]:
         """The GET routes without an id. Those that seem to show the user come first, and a logout is left out."""
         reads = [each for each in self.operations if each.method == "GET" and "{" not in each.path]
-        reads.sort(key=lambda each: (not _ABOUT_THE_USER.search(each.path), len(each.path)))
+        reads.sort(key=lambda each: (each.needs_input, not _ABOUT_THE_USER.search(each.path), len(each.path)))
         return [each for each in reads if not _LOGOUT.search(each.path)]
 
     def plain_reads(self, app: str) -> list[WebRequest]:

@@ -1,8 +1,8 @@
 """Records the requests that are generated for the scenario's ``openapi``.
 
 Up to four successful requests are recorded for each route. A request that deletes the initial rows or ends a login is
-undone. If the login stays invalid after that, and the route ends a new login too, it is left out, and the report says
-so.
+undone. If the process remembers that a login or its rights have ended, it is restarted. A route that does this twice is
+left out, and the report says so.
 """
 
 import codecs
@@ -19,6 +19,7 @@ from quorate.explore.application.apps import ApplicationError, with_output
 from quorate.explore.application.idle import now
 from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.web_client import WebRequest
+from quorate.explore.common import waits
 from quorate.explore.requests.changes import EntryChange, matched
 from quorate.explore.requests.evidence import summary_of
 from quorate.explore.requests.generation import openapi
@@ -55,6 +56,8 @@ class GeneratedRequests:
         self._responses: dict[str, WebExchange] = {}
         """The last response of each route. The refusal of one login does not replace the response to another."""
         self._successes: Counter[str] = Counter()
+        self._pages: list[tuple[WebRequest, int]] = []
+        """The first reading requests that have succeeded, with their logins."""
         self._ending_login: set[str] = set()
         self._users: dict[str, set[str]] = {}
         """The routes that have used each table."""
@@ -64,12 +67,13 @@ class GeneratedRequests:
         await self._read_document()
         for command in self._scenario.logins:
             self._logins.append(await self._log_in(command))
+            self._effects.refusal_fields |= self._logins[-1].refusal_fields
         await self._require_temporary_data()
         self._deadline = deadline
         self._tables = Tables(recorder.deployment.traffic.catalog, await recorder.application.servers.read())
         operations = self._document.usable
         reads = [each for each in self._document.plain_operations if each in operations]
-        reads = [each for each in reads if not any(field.is_required for field in each.fields)][:_FIRST_READS]
+        reads = [each for each in reads if not each.needs_input][:_FIRST_READS]
         filler = Filler(self._app, self._tables, self._ids)
         probes = [login.probe.target.decode() for login in self._logins]
         has_finished = False
@@ -146,6 +150,13 @@ class GeneratedRequests:
             raise ApplicationError(recorder.deployment.with_outputs(with_output(problem, output)))
         return login
 
+    async def _restart(self) -> None:
+        """Make the apps forget the settings and rights that they keep in memory, which restoring the data misses."""
+        deployment = self._recorder.deployment
+        await deployment.stop(*deployment.running)
+        await deployment.start(*deployment.first_copies.values())
+        await deployment.wait_until_idle(waits.QUIET_MIN)
+
     async def _require_temporary_data(self) -> None:
         """Raise ApplicationError unless reading shows that the app uses the search's servers.
 
@@ -171,6 +182,14 @@ class GeneratedRequests:
     async def _ended_logins(self) -> list[int]:
         return [index for index, login in enumerate(self._logins) if not await login.is_accepted(self._recorder.send)]
 
+    async def _has_lost_access(self) -> bool:
+        """Return whether a login has ended, or one of the first pages is now refused."""
+        for request, login in self._pages:
+            response = await probed(self._with_login(request, login), self._recorder.send)
+            if response and (self._is_refusal(response) or self._effects.reports_failure(response)):
+                return True
+        return bool(await self._ended_logins())
+
     # ---- One request
 
     async def _send(
@@ -189,7 +208,8 @@ class GeneratedRequests:
         own = self._effects.judge(route, response, changes)
         has_succeeded = bool(own) or response.status == HTTPStatus.ACCEPTED  # That promises work for later.
         is_refused = not has_succeeded and self._is_refusal(response)
-        if not is_refused or route not in self._responses or self._is_refusal(self._responses[route]):
+        is_first = route not in self._responses
+        if not is_refused or is_first or self._is_refusal(self._responses[route]):
             self._responses[route] = response
         if route in recorder.last_responses:
             recorder.last_responses[route] = self._responses[route]
@@ -205,12 +225,16 @@ class GeneratedRequests:
             self._tables.update(recorded.after, [new for old, new in own if new and not old])
             if has_succeeded or (is_read and response.status < 300):
                 self._ids.learn(response)
-        if has_ended_login and (ended := await self._ended_logins()):
-            for index in ended:
+        may_end_rights = is_undone and any(not change.new for change in changes)
+        if (has_ended_login or may_end_rights) and await self._has_lost_access():
+            await self._restart()
+            for index in await self._ended_logins():
                 self._logins[index] = await self._log_in(self._scenario.logins[index])
+            if await self._has_lost_access():  # These pages are refused for another reason.
+                self._pages.clear()
             if not has_new_login:  # The token may just have expired.
                 return await self._send(operation, request, login, is_needed, has_new_login=True)
-            # The process remembers that the login has ended, so a replay would break all later ones.
+            # The process remembers the loss, so a replay would break all later ones.
             self._ending_login.add(route)
             self._successes.pop(route, None)
             recorder.drop(route)
@@ -220,6 +244,8 @@ class GeneratedRequests:
         is_page = is_read and response.status < 400 and not is_refused
         if (has_succeeded and self._successes[route] <= _SAMPLES_MAX) or (is_page and not has_succeeded):
             recorder.keep(recorded)
+        if is_page and not operation.needs_input and len(self._pages) < _FIRST_READS and is_first:
+            self._pages.append((request, login))
         return RequestResult(response, own, has_succeeded, is_refused, self._own_tables(recorded))
 
     def _is_refusal(self, response: WebExchange) -> bool:
@@ -259,7 +285,9 @@ class GeneratedRequests:
             lines = [f"{route}: {summary_of(response)}" for route, response in failed.items()]
             recorder.gaps.append("\n".join([problem, *lines]))
         if self._ending_login:
-            recorder.limits.append(f"Routes that have ended the login: {', '.join(sorted(self._ending_login))}.")
+            recorder.limits.append(
+                f"Routes that have ended the login or its rights: {', '.join(sorted(self._ending_login))}."
+            )
         usable = set(map(str, document.usable))
         if not has_finished and (untried := [route for route in wanted if route in usable - failed.keys()]):
             recorder.gaps.append(f"These routes, because the time for recording had ended: {', '.join(untried)}.")

@@ -13,7 +13,7 @@ from quorate.explore.requests.generation.tables import TableLayout, plain
 from quorate.explore.requests.references import singular
 
 _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
-_ID: Final = re.compile(r"(?:(?:^|[_-])(?i:id|pk)|Id|ID)(?:s|_?[Ll]ist)?$")
+_ID: Final = re.compile(r"(?:(?:^|[_-])(?i:id|pk)|Id|ID)(?:s|_?[Ll]ist)?(?:\[\])?$")
 _NATURAL_KEY: Final = re.compile(r"(?:^|[_-])(no|sn|slug|uu?id|number)$|(No|Sn|Slug|Uu?id|UU?ID|Number)$")
 _JSON_TYPES: Final = {
     "boolean": r"bool|tinyint|bit",

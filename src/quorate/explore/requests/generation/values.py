@@ -128,7 +128,10 @@ class _Form:
         for field, link, piece in zip(operation.in_path, links, pieces, strict=True):
             # Some APIs show other ids than their keys. A parameter that is named after a column needs that column.
             is_key = not link or link.column == self._tables.layouts[link.table].key
-            shown = self._filler.ids.newest(path) if is_key and not field.choices else None
+            known = self._filler.ids.under(path) if is_key and not field.choices else []
+            # The oldest owner, as in /users/1/keys, is often the one who has logged in.
+            is_old = self._style.rows is Rows.COPIED and "/" in piece
+            shown = known[0 if is_old else -1] if known else None
             stored = self._linked(field, link, self._home, is_in_path=True) if link else None
             if stored is not None and (shown is None or field.type != "string" or not self._style.uses_data):
                 path += quote(stored, safe="")
@@ -171,12 +174,16 @@ class _Form:
             is_nested = field.type == "object" or any(part.type == "object" for part in field.parts)
             is_link = subjects.link_of(field, home, self._tables.layouts) is not None
             # Applications differ in their formats for times, and an optional object is often only part of responses.
-            is_risky = field.format == "date-time" or is_nested
+            is_risky = field.format == "date-time" or self._is_time(field, home) or is_nested
             is_wanted = self._random.random() < share and not (is_risky and style.turn < 2)
             is_wanted |= bool(is_link and share) or len(fields) == 1
             if field.is_required or (is_wanted and field.name not in style.omitted):
                 content[field.name] = self._value(field, home)
         return {name: value for name, value in content.items() if value is not None}
+
+    def _is_time(self, field: Field, home: str) -> bool:
+        columns = self._tables.layouts[home].columns if home else {}
+        return columns.get(plain(field.name), "").startswith(("datetime", "timestamp"))
 
     def _value(self, field: Field, home: str) -> Any:
         layouts = self._tables.layouts
@@ -214,7 +221,20 @@ class _Form:
         # Springfox describes a Java Byte as a string.
         if field.type in ("integer", "number") or (field.format == "byte" and (known or "0").isdigit()):
             return self._number(field, known)
+        # In Google's style of API, a reference is a path such as notes/7.
+        is_reference = name in ("name", "names") or subjects.is_id(field.name)
+        if is_reference and style.uses_data and style.turn and (path := self._reference(home)):
+            return path
+        # An invented type or status may be stored, and then break each later read of its table.
+        if self._is_state(field) and not (known or field.examples or field.is_required) and style.turn < 2:
+            return None
         return self._string(field, known, home)
+
+    def _reference(self, home: str) -> str | None:
+        """Return the newest name of an entry of a table, or else of the collection that the route is about."""
+        paths = self._filler.ids.paths
+        named = [each for each in paths if subjects.table_named(each, "", self._tables.layouts) == home]
+        return next((paths[each] for each in named or self._operation.path.split("/") if each in paths), None)
 
     def _number(self, field: Field, known: str | None) -> float:
         self._filler.serial += 1
