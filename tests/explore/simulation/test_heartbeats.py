@@ -1,6 +1,7 @@
 """A periodic write of a worker is not taken for a part of the job during which it happens to occur."""
 
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 from tests.explore.support import programs
 from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Code, Program, Simulation
+from tests.explore.support.sql_server import SqlError
 
 from quorate.explore.explain.findings import ExperimentOutcome, Result, Verdict
 
@@ -106,6 +108,35 @@ def test_the_renewals_of_a_paused_job_do_not_prevent_silence(tmp_path: Path) -> 
     races = [outcome for outcome in search(tmp_path, ship_under_watchdog).outcomes if outcome.race]
     assert any(outcome.point == "worker: redis SET parcels" for outcome in races)
     assert Verdict.UNDECIDED not in {outcome.verdict for outcome in races}
+
+
+def test_a_version_that_the_heartbeat_of_a_paused_job_raises_is_no_finding(tmp_path: Path) -> None:
+    async def order(process: Process) -> None:
+        await process.sql("INSERT INTO jobs (state, version) VALUES (0, 0)")
+
+    async def renew(job: object, process: Process) -> None:
+        while True:
+            await process.sleep(0.1)
+            with suppress(ConnectionError, SqlError):
+                await process.sql(f"UPDATE jobs SET version = version + 1 WHERE id = {job}")
+
+    async def ship(process: Process) -> None:
+        while True:
+            with suppress(ConnectionError, SqlError):
+                for (job,) in await process.sql("UPDATE jobs SET state = 1 WHERE state = 0 RETURNING id"):
+                    heartbeat = process.spawn(partial(renew, job))
+                    try:
+                        await process.sql("INSERT INTO parcels (n) VALUES (1)")
+                    finally:
+                        heartbeat.cancel()
+            await process.sleep(0.5)
+
+    key = "id int PRIMARY KEY DEFAULT (nextval())"
+    schema = f"CREATE TABLE jobs ({key}, state int, version int); CREATE TABLE parcels ({key}, n int)"
+    apps = {"web": Program({"order": order}), "worker": Program(background=ship)}
+    outcomes = Simulation(apps, "later = false", schema=schema).search(tmp_path).outcomes
+    races = [outcome for outcome in outcomes if outcome.has_competitor and "parcels" in outcome.point]
+    assert {outcome.verdict for outcome in races} - {Verdict.PASSED} == {Verdict.DOUBTFUL}
 
 
 @pytest.mark.parametrize("real_restarts", [False, True])

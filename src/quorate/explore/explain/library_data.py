@@ -1,7 +1,7 @@
 """Finds the data that only a library writes, such as a session, a log or the counters of a queue.
 
-There are two kinds of evidence: the stacks of a replay, and the text of a Redis script. Neither proves that the data
-does not matter, so a difference in it is a doubt: see ``Tolerance.LIBRARY``.
+The evidence is the stacks of a replay, the text of a Redis script, or a heartbeat during a pause. None proves that the
+data does not matter, so a difference in it is a doubt: see ``Tolerance.LIBRARY``.
 """
 
 import re
@@ -12,6 +12,7 @@ from typing import Final
 
 from quorate.explore.application.events import Event
 from quorate.explore.application.sqlite_files import project_files, project_root
+from quorate.explore.application.workload import Point
 from quorate.explore.common.data import Change, ChangeKind, DataEntry, EntryKind
 from quorate.explore.explain.graph import Access, history_of
 from quorate.explore.judge.noise import is_named
@@ -86,6 +87,26 @@ def of_scripts(
         return (is_logged or is_other_value) and is_theirs and not is_own
 
     return damaged - {change.entry.resource for change in changes if not is_bookkeeping(change)}
+
+
+def renewed_in_pause(events: Sequence[Event], changes: Sequence[Change], usual: Collection[Point]) -> set[str]:
+    """Return the tables that differ only in the columns that a paused worker's heartbeat has set meanwhile.
+
+    A heartbeat is a write outside any request that no fault-free run has, because the job is too short there.
+    """
+    marks = [index for index, event in enumerate(events) if event.fault]
+    columns: dict[Point, set[str]] = {}
+    for event in events[marks[0] + 1 : marks[-1]] if marks else ():
+        operation, is_own = event.operation, event.sender == events[marks[0]].sender and not event.request
+        if operation and operation.is_effect and is_own and operation.point not in usual:
+            columns[operation.point] = set(re.findall(r"\w+", event.text.lower().partition(" where ")[0]))
+
+    def is_renewal(change: Change) -> bool:
+        names = [names for point, names in columns.items() if is_named(change.entry.resource, point.names)]
+        return change.kind is ChangeKind.CHANGED and {name.lower() for name in change.columns} <= set().union(*names)
+
+    damaged = {change.entry.resource for change in changes}
+    return damaged - {change.entry.resource for change in changes if not is_renewal(change)}
 
 
 def is_foreign_script(folder: Path, digest: str) -> bool:

@@ -266,10 +266,13 @@ class Examination:
         library = library_data.without_frames([*events, *self._usual_events], entries) | self._timers_data
         queues = self.oracle.queues(runner, self.experiment, snapshot.observation.data)
         is_foreign = partial(library_data.is_foreign_script, runner.scenario.folder)
+        fault_free = self.oracle.fault_free(runner, self.experiment)
         if self.experiment.competitor and not library_data.is_library_queue(events, queues, is_foreign):
-            return replace(checker, library_data=library)  # Two actions may race for the polled data itself.
-        changed = self.oracle.fault_free(runner, self.experiment).changed
-        library |= library_data.of_scripts(events, changes, changed, is_foreign)
+            # Two actions may race for the polled data itself.
+            usual = {step.point for steps in (fault_free.steps, *fault_free.second_runs.values()) for step in steps}
+            renewed = library_data.renewed_in_pause(events, changes, usual) & queues
+            return replace(checker, library_data=library | renewed)
+        library |= library_data.of_scripts(events, changes, fault_free.changed, is_foreign)
         return replace(checker, queues=queues, library_data=library)
 
     async def _run(self, *, is_replay: bool = False) -> _Snapshot:
