@@ -70,6 +70,10 @@ def test_run(tmp_path: Path) -> None:
     Reader("testing/run.md", tmp_path).run_all()
 
 
+def test_faults(tmp_path: Path) -> None:
+    assert "2 passed" in Reader("testing/faults.md", tmp_path).run("pytest -q test_retry.py test_coordinator.py")
+
+
 def test_libraries(tmp_path: Path) -> None:
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     Reader("fix/libraries.md", tmp_path).run_all()
