@@ -33,6 +33,7 @@ import hashlib
 import importlib.util
 import marshal
 import os
+import re
 import runpy
 import shlex
 import shutil
@@ -225,6 +226,10 @@ C_FLAGS = [
     # mypyc makes warnings errors, so a new warning of a new compiler would fail the build.
     "-w",
 ]
+# mypyc offers a freed closure or generator for reuse before it has cleared its variables. If that runs a finalizer, such
+# as one that closes a file, another thread can get the object meanwhile, and then loses its variables. This edit of the
+# generated C code turns the reuse off.
+NO_REUSE = (r"if \(\w+_free_instance == NULL\)", "if (0)")
 # Level 2 takes gcc nearly twice as long. Only the record loops spend most of their time in their own machine code.
 OPTIMIZATION = dict.fromkeys(GROUPS, os.environ.get("MYPYC_OPT_LEVEL", "1")) | {"records": "2"}
 
@@ -292,6 +297,10 @@ def compile_group(group: str, target: Path) -> None:
             debug_level="0",
             target_dir=work,
         )
+        for source in Path(work).rglob("*.c"):
+            code, count = re.subn(*NO_REUSE, source.read_text(encoding="utf-8"))
+            if count:
+                source.write_text(code, encoding="utf-8")
         for extension in extensions:
             extension.extra_compile_args = [*extension.extra_compile_args, *C_FLAGS]
         command = Distribution({"ext_modules": extensions}).get_command_obj("build_ext")
@@ -353,7 +362,7 @@ def compile_build(build: str, package: Path) -> None:
     # A folder's name covers all that determines its content, so a manifest can never refer to other code.
     names = {}
     for group, sources in hashes.items():
-        recipe = (modules(group), sources, MYPY_FLAGS, C_FLAGS, OPTIMIZATION[group])
+        recipe = (modules(group), sources, MYPY_FLAGS, C_FLAGS, NO_REUSE, OPTIMIZATION[group])
         names[group] = f"{group}-{hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]}"
     if missing := {group: folder / name for group, name in names.items() if not (folder / name).exists()}:
         check_tools()
