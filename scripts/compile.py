@@ -226,9 +226,9 @@ C_FLAGS = [
     # mypyc makes warnings errors, so a new warning of a new compiler would fail the build.
     "-w",
 ]
-# mypyc offers a freed closure or generator for reuse before it has cleared its variables. If that runs a finalizer, such
-# as one that closes a file, another thread can get the object meanwhile, and then loses its variables. This edit of the
-# generated C code turns the reuse off.
+# mypyc offers a freed closure or generator for reuse before it has cleared its variables. If that runs a finalizer,
+# such as one that closes a file, another thread can get the object meanwhile, and then loses its variables. This edit
+# of the generated C code turns the reuse off.
 NO_REUSE = (r"if \(\w+_free_instance == NULL\)", "if (0)")
 # Level 2 takes gcc nearly twice as long. Only the record loops spend most of their time in their own machine code.
 OPTIMIZATION = dict.fromkeys(GROUPS, os.environ.get("MYPYC_OPT_LEVEL", "1")) | {"records": "2"}
