@@ -28,7 +28,8 @@ def commands_in(page: Path) -> list[str]:
 @pytest.mark.parametrize("command", sorted({command for page in PAGES for command in commands_in(page)}))
 def test_a_command_has_valid_arguments(command: str) -> None:
     name, *words = takewhile(lambda word: word not in ("|", ">", "2>", "&", "&&"), shlex.split(command, comments=True))
-    assert parser_of(name).parse_args([_PLACEHOLDERS.get(word, word) for word in words])
+    _, unknown = parser_of(name).parse_known_args([_PLACEHOLDERS.get(word, word) for word in words])
+    assert unknown == []
 
 
 @pytest.mark.parametrize("page", ["first-search.md", "projects.md", "requests.md", "scenario.md"])
