@@ -1,7 +1,6 @@
 """A cached copy of a URL or file, which is read at start-up and refreshed periodically on a worker thread."""
 
 import logging
-from http.client import HTTPException
 from urllib.request import urlopen
 
 from quorate.common.time_units import MILLISECOND, SECOND
@@ -24,7 +23,7 @@ class UrlCache:
         """Read ``url``, whose scheme is ``http``, ``https`` (with the system's CAs) or ``file``."""
         try:
             self.data = _read(url)
-        except (OSError, HTTPException, ValueError) as error:
+        except Exception as error:
             raise UsageError(f"{url} cannot be read: {error}") from None
         self._env = env
         self._url = url
@@ -48,7 +47,7 @@ class UrlCache:
     def _try(self) -> bytes | Exception:
         try:
             return _read(self._url)
-        except (OSError, HTTPException, ValueError) as error:
+        except Exception as error:
             return error
 
     def _end(self, found: bytes | Exception) -> None:
@@ -62,7 +61,7 @@ class UrlCache:
 
 
 def _read(url: str) -> bytes:
-    """Read the URL. Raises OSError, HTTPException or ValueError."""
+    """Read the URL. For a malformed response, urllib can raise any exception."""
     if container.is_confined() and not url.startswith("file:///"):
         raise container.OutsideError(url)
     with urlopen(url, timeout=10.0) as response:

@@ -12,6 +12,8 @@ the two threads constantly take the GIL from each other.
 
 import asyncio
 import contextlib
+import logging
+import os
 import sys
 import threading
 from collections.abc import Callable
@@ -25,6 +27,8 @@ _WATCH_INTERVAL = 1 * MILLISECOND
 _SHORT_INTERVAL = 1 * MICROSECOND
 _LONG_INTERVAL = round(sys.getswitchinterval() * SECOND)
 Value = TypeVar("Value")
+
+_log = logging.getLogger(__name__)
 
 
 class Worker:
@@ -41,7 +45,10 @@ class Worker:
         """The value of ``_completed`` at the last check, or -1 while the worker is not being watched."""
 
     def submit(self, work: Callable[[], Value], done: Callable[[Value], None]) -> None:
-        """Run ``work``, which must not raise, on the thread. Then call ``done`` with its result on the event loop."""
+        """Run ``work`` on the thread. Then call ``done`` with its result on the event loop.
+
+        ``work`` returns the errors that it expects. If it raises one, the process exits with status 1.
+        """
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
             self._thread.start()
@@ -73,7 +80,16 @@ class Worker:
             work, done = job
             # The loop may already be closed if the process is exiting. The result is then no longer needed.
             with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(self._complete, done, work())
+                self._loop.call_soon_threadsafe(self._complete, done, self._run(work))
+
+    def _run(self, work: Callable[[], Any]) -> Any:
+        try:
+            return work()
+        except Exception:
+            # Whatever waits for this job would wait forever, and so would a graceful shutdown. The servers recover
+            # from a crash, and the other members take over meanwhile.
+            _log.exception("exiting immediately: a job of the thread %r has failed", self._name)
+            os._exit(1)
 
     def _complete(self, done: Callable[[Any], None], result: object) -> None:
         self._completed += 1

@@ -52,6 +52,20 @@ def test_refresh_is_rate_limited_and_keeps_data_on_failure(
     assert fetched.data == b"two"
 
 
+def test_an_unusual_error_is_a_failed_read(
+    env: AsyncioEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(url: str, timeout: float) -> None:
+        raise OverflowError("a malformed response")
+
+    (file := tmp_path / "keys").write_text("one")
+    fetched = UrlCache(env, file.as_uri(), 3_600_000)
+    monkeypatch.setattr(url_cache, "urlopen", fail)
+    assert isinstance(fetched._try(), OverflowError), "the worker would end the process"
+    with pytest.raises(UsageError, match="cannot be read: a malformed response"):
+        UrlCache(env, file.as_uri(), 1000)
+
+
 def test_periodic_refresh(env: AsyncioEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(url_cache, "_PAUSE", 0)
     file = tmp_path / "keys"
