@@ -57,6 +57,52 @@ def test_a_heartbeat_that_is_too_rare_for_the_first_watch_changes_no_verdict(int
     assert beating.duration < alone.duration + 60
 
 
+def search_with_timers(
+    folder: Path, job: Code, timers: dict[int, Code], keys: str = "", *, follows_clock: bool
+) -> Result:
+    async def repeat(seconds: int, process: Process) -> None:
+        while True:
+            await process.sleep(seconds)
+            with suppress(ConnectionError):
+                await timers[seconds](process)
+
+    async def work(process: Process) -> None:
+        for seconds in timers:
+            process.spawn(partial(repeat, seconds))
+        poll = programs.polling(job).background
+        assert poll
+        await poll(process)
+
+    apps = {"web": ORDERS, "worker": Program(background=work, follows_clock=follows_clock)}
+    return Simulation(apps, f"later = false\nignore = ['alive']\n{keys}").search(folder)
+
+
+@pytest.mark.parametrize("follows_clock", [True, False])
+def test_a_rare_heartbeat_may_write_the_data_of_a_frequent_one(follows_clock: bool, tmp_path: Path) -> None:
+    async def clean(process: Process) -> None:
+        await process.set(alive=process.time(), alive_cleaned=process.time())
+
+    beating = search_with_timers(tmp_path, programs.take_then_ship, {1: beat, 10: clean}, follows_clock=follows_clock)
+    assert verdicts(beating) == verdicts(search(tmp_path, programs.take_then_ship))
+    assert not beating.gaps
+
+
+@pytest.mark.parametrize("is_accepted", [False, True])
+def test_a_write_that_both_a_rare_timer_and_a_job_send_is_a_gap(is_accepted: bool, tmp_path: Path) -> None:
+    async def ship_slowly(process: Process) -> None:
+        if await process.take("job"):
+            await process.sleep(2)
+            await process.set(alive=process.time(), parcel="shipped")
+
+    async def flush(process: Process) -> None:
+        await process.set(alive=process.time(), parcel=await process.get("parcel") or "none")
+
+    line = "gap | periodic_write | worker: redis SET alive,parcel"
+    keys = f"accept = ['{line}']" if is_accepted else ""
+    result = search_with_timers(tmp_path, ship_slowly, {1: beat, 16: flush}, keys, follows_clock=False)
+    assert [line in gap for gap in result.gaps] == ([] if is_accepted else [True])
+
+
 def test_a_heartbeat_whose_response_changes_with_the_restored_seed_changes_no_verdict(tmp_path: Path) -> None:
     beats = count(1)
 

@@ -113,6 +113,8 @@ async def _record_without_heartbeats(
         control = (await runner.observe(())).data
         writes = [Writes(control, recording.observation.data) for recording in (first, second)]
         noise.learn_restart(runner.seed, control, writes)
+        changed = heartbeats.changed_by_action(noise.blank(), control, [each.after for each in writes])
+        case.ambiguous_writes |= heartbeats.ambiguous(found, first_trace, second_trace, changed)
         known |= found
     # Learn the sleeps only now, so that no runner takes the interval of a heartbeat for a sleep.
     case.habits[action] = Habit(effects_of(first.workload.steps) & effects_of(second.workload.steps), known)

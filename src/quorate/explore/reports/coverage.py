@@ -30,6 +30,7 @@ def describe(
     """Add the gaps, the limits, and the data that was not compared to a result."""
     result.gaps += _gaps(runner, workloads)
     result.gaps += _uncompared_writes(runner, workloads, oracles)
+    result.gaps += _ambiguous_writes(runner.scenario, oracles)
     for app in sorted({point.app for point in result.repairs}):
         result.limits.append(tr("A further fault or a race while {app} repairs the damage of a fault.", app=app))
     result.limits += _limits(runner, workloads, apps)
@@ -128,6 +129,19 @@ def _uncompared_writes(runner: Runner, workloads: Sequence[Workload], oracles: C
                 "The writes to {resource}, which is not compared because each start of an app adds entries to it. "
                 "Add them in setup instead. If it only lists processes or locks, set accept = {lines}.",
                 resource=resource,
+                lines=json.dumps([line], ensure_ascii=False),
+            )
+
+
+def _ambiguous_writes(scenario: Scenario, oracles: Collection[Oracle]) -> Iterator[str]:
+    """Yield a gap for each write that passes for a heartbeat, although a job may send it too."""
+    for point in sorted({str(point) for oracle in oracles for point in oracle.case.ambiguous_writes}):
+        line = f"gap | periodic_write | {point}"
+        if line not in scenario.accept:
+            yield tr(
+                "The write at {point}, because a timer sends it, and an action changes its data. If a job sends it "
+                "too, turn that timer off for the search. Otherwise, set accept = {lines}.",
+                point=point,
                 lines=json.dumps([line], ensure_ascii=False),
             )
 

@@ -69,6 +69,8 @@ class Case:
     """The longest silence that has usually interrupted the work of an action. Each fault-free run may raise it."""
     longest_sleep: float = 0.0
     """Also covers sleeps in only an action's first run, and the polling interval of an app that is usually woken."""
+    ambiguous_writes: set[Point] = field(default_factory=set)
+    """The heartbeats that may also be a step of a job: see ``learn.heartbeats``."""
 
     @property
     def is_recorded(self) -> bool:
