@@ -22,7 +22,9 @@ def test_leak():
     Path("pid.tmp").write_text(str(server.pid))
     os.rename("pid.tmp", "pid")
     watchdog.EXIT_TIMEOUT = 0
-    time.sleep(float(os.environ["SECONDS"]))
+    # If a signal arrives just before a sleep, Python handles it only afterwards.
+    for _ in range(int(os.environ["SECONDS"])):
+        time.sleep(1)
 """
 
 

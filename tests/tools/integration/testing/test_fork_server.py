@@ -63,8 +63,9 @@ with Cluster(kv=1) as cluster:
         os.close(writer)
         assert os.read(reader, 4)
     print(cluster.kv[1].pid, flush=True)
-    if sys.argv[1] != "exit":
-        time.sleep(600)
+    # If a signal arrives just before a sleep, Python handles it only afterwards.
+    while sys.argv[1] != "exit":
+        time.sleep(0.1)
 """
 
 

@@ -1,4 +1,5 @@
 import signal
+import time
 from contextlib import suppress
 
 from django.conf import settings
@@ -14,4 +15,4 @@ class Command(BaseCommand):
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         with suppress(KeyboardInterrupt), outbox.Relay(settings.DATABASES["default"], settings.KAFKA):
             while True:
-                signal.pause()
+                time.sleep(1)
