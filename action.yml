@@ -63,9 +63,15 @@ runs:
         status=0
         "$RUNNER_TEMP/quorate/bin/quorate" explore "${options[@]}" -- "$INPUT_SCENARIO" || status=$?
         # An upload closes a branch's earlier alerts as fixed, so outside a pull request it needs a complete search.
-        if grep -qs '^ *"executionSuccessful": true' "$reports/explore.sarif" &&
-          { [ -n "${GITHUB_BASE_REF:-}" ] || grep -qs '^ *"complete": true' "$reports/explore.json"; }; then
+        can_upload='import json, os, sys
+        report = json.load(sys.stdin)
+        is_pull_request = os.environ["GITHUB_REF"].startswith("refs/pull/")
+        sys.exit(bool(report["error"]) or not (report["complete"] or is_pull_request))'
+        if [ -s "$reports/explore.json" ] && [ -s "$reports/explore.sarif" ] &&
+          "$RUNNER_TEMP/quorate/bin/python" -I -c "$can_upload" < "$reports/explore.json"; then
           echo "finished=true" >> "$GITHUB_OUTPUT"
+        else
+          echo "::notice::The findings are not uploaded to code scanning, because the search has failed or is incomplete."
         fi
         exit "$status"
     - name: Upload the findings

@@ -6,7 +6,8 @@ Each service runs twice at the same time, with and without ``--faults``. A clien
 to each in turn. CPU time is summed over the server's processes, including its proxy. This requires Linux.
 
 The data folders are not temporary, so the servers sync their files as usual. With faults, Redis and PostgreSQL are
-behind a proxy.
+behind a proxy. Most of the extra time is spent on logging each request, so the cheapest requests have the highest
+ratios.
 """
 
 import argparse

@@ -9,7 +9,8 @@ version. The ZooKeeper and Consul servers are Quorate's.
 
 For a database row, each attempt of ``update`` is a transaction, so that it can include any other writes of the
 ``change`` callback. ``update`` also reads the row back. On MySQL, an attempt also sets and releases a savepoint, to
-detect a transaction that ended early. The savepoint's two round trips are not measured here.
+detect a transaction that ended early. The savepoint's two round trips are not measured here. Hand-written code can
+omit ``BEGIN`` and ``COMMIT``, so the table compares ``update`` with both versions.
 
 Against the row lock, each writer is a process with one psycopg connection in autocommit mode, and picks its rows at
 random. ``update`` has the default backoff and no deadline. Without a conflict, both methods need four round trips.

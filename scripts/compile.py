@@ -227,8 +227,8 @@ C_FLAGS = [
     "-w",
 ]
 # mypyc offers a freed closure or generator for reuse before it has cleared its variables. If that runs a finalizer,
-# such as one that closes a file, another thread can get the object meanwhile, and then loses its variables. This edit
-# of the generated C code turns the reuse off.
+# such as one that closes a file, the finalizer or another thread can get the object, and then loses its variables. This
+# edit of the generated C code turns the reuse off. After an upgrade of mypyc, test_closures.py shows if it still works.
 NO_REUSE = (r"if \(\w+_free_instance == NULL\)", "if (0)")
 # Level 2 takes gcc nearly twice as long. Only the record loops spend most of their time in their own machine code.
 OPTIMIZATION = dict.fromkeys(GROUPS, os.environ.get("MYPYC_OPT_LEVEL", "1")) | {"records": "2"}

@@ -6,6 +6,9 @@ results.
 
 Each worker has its own rows. The dual write is two local transactions, one after the other, so a crash between the
 commits loses one. Quorate's decision log is in PostgreSQL, or is replicated on three members of the key-value store.
+
+Quorate does more work than the manual modes. It logs the decision, checks every response, writes a *witness* row in
+MariaDB as proof of the commit, and takes a lock in each database for recovery.
 """
 
 import itertools

@@ -3,6 +3,10 @@
 Autogenerate drops every table that has no model. Alembic 1.18 and later load this plugin by its entry point, and enable
 it by default because the entry point's name begins with ``alembic.autogenerate``. This module imports almost nothing,
 because it is loaded during every import of Alembic, when Alembic is only partly initialized.
+
+Without the plugin, pass this filter to ``context.configure``::
+
+    include_name=lambda name, type_, parents: type_ != "table" or not name.startswith("quorate_")
 """
 
 import logging

@@ -11,7 +11,7 @@ from typing import Any
 from unittest import SkipTest
 
 from lab.checkers.conformance.harness import Harness
-from quorate.common.time_units import MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.transactions import gtid as gtids
 from quorate.transactions.errors import UnknownBranchError
 from quorate.transactions.executors.aio import AsyncExecutor
@@ -24,6 +24,7 @@ from quorate.transactions.protocol.records import Decision
 NAME = "tested"
 SPACE = "conformance"
 TIMEOUT = 1 * MINUTE
+_SHORT_TIMEOUT = 50 * MILLISECOND
 
 
 class BrokenRuleError(AssertionError):
@@ -145,6 +146,22 @@ class ParticipantProbe:
         vote = self.call("prepare", branch)
         self.check.expect(vote is Vote.YES, f"prepare gave {vote!r} where work was done, expected {Vote.YES}")
         return kept(branch)
+
+    def overdue(self, key: str, space: str = SPACE, timeout: float = _SHORT_TIMEOUT / SECOND) -> Branch:
+        """Return a prepared branch whose deadline has passed.
+
+        A participant may give up preparing at the deadline, so a slow one gets another branch with more time.
+        """
+        branch = self.check.branch(space=space, timeout=timeout)
+        try:
+            prepared = self.prepared(branch, key)
+        except Exception:
+            if timeout >= self.check.harness.timeout:
+                raise
+            self.rollback(branch)
+            return self.overdue(key, space, 4 * timeout)
+        time.sleep(max(0, branch.gtid.deadline - time.time()))
+        return prepared
 
     def commit(self, branch: Branch) -> Outcome:
         return self.finish(Decision.COMMIT, branch)

@@ -339,7 +339,7 @@ def commit_of_a_branch_that_never_was_is_refused(check: Check) -> None:
 def a_prepared_branch_ends_only_by_commit_or_rollback(check: Check) -> None:
     """A branch may wait an hour for its decision, while its coordinator is gone and recovery fences and tidies."""
     probe = check.participant()
-    branch = probe.prepared(check.branch(timeout=0.001), "patient")
+    branch = probe.overdue("patient")
     probe.let_go(branch)
     other = check.participant()
     other.call("fence", branch)
@@ -612,7 +612,7 @@ def tidy_keeps_outcomes_that_are_still_needed(check: Check) -> None:
     probe = check.participant()
     probe.needs("tidy")
     committed = probe.prepared(check.branch(), "tidy")
-    others = probe.prepared(check.branch(space="elsewhere", timeout=0.001), "tidy-elsewhere")
+    others = probe.overdue("tidy-elsewhere", space="elsewhere")
     probe.commit(committed)
     probe.commit(others)
     probe.call("tidy", time.time(), SPACE)

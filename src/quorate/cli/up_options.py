@@ -108,8 +108,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SERVICE.KEY=VALUE",
         action="append",
         default=[],
-        help="a setting for all members of a service, such as kafka.num.partitions=6; the data folder keeps it "
-        "(may be repeated)",
+        help="a setting for all members of a service, such as kafka.num.partitions=6; if possible, a value is parsed "
+        "as TOML for kv, and as JSON for consul; the data folder keeps it (may be repeated)",
     )
     parser.add_argument(
         "--unset",

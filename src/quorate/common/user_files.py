@@ -1,8 +1,19 @@
 """Reads the files that users write. Every function raises ConfigError, which names the file and, if known, the line.
 
-Nothing is guessed or replaced. A UTF-8 byte order mark is dropped, and size and nesting are limited as
-docs/reference/command-line.md#files-that-you-write states. The parsers are imported on demand, to keep the
-servers' start fast.
+Nothing is guessed or replaced. A UTF-8 byte order mark and CRLF change nothing. Text in another encoding is refused,
+except where the original program accepts it: in Java's properties (Latin-1), the comments of env files, a compose file
+in UTF-16, and files without an encoding, such as ``redis.conf`` and shell scripts. A database gets the bytes of an init
+file unchanged, so the file can declare its own encoding.
+
+These limits apply:
+
+* 1 MiB for Java's properties and JAAS files.
+* 512 MiB, also once unpacked, for SQL dumps, other mounted files, HAR files, OpenAPI documents, recordings and
+  ``sentinel.conf``.
+* 16 MiB for other settings, compose files and baselines.
+* 100 levels of nesting in TOML, JSON and YAML.
+
+The parsers are imported on demand, to keep the servers' start fast.
 """
 
 import io

@@ -24,5 +24,7 @@
     is the process of ``quorate ui``.
 
 Except for the writer, the console contacts the services only to answer a browser's request. An open page refreshes
-itself every two seconds.
+itself every two seconds. A plot keeps the last five minutes of data, and only while its view is open. The errors and
+health reports of servers are not translated. With ACLs, a Consul server's console prompts for a token that may read all
+services and nodes.
 """

@@ -1,6 +1,6 @@
 """A scenario: the TOML file that says how to start an application, and what its users do.
 
-``TEMPLATE`` explains every key. All commands run in a shell, in the folder of the file.
+``ScenarioFile`` explains every key. All commands run in a shell, in the folder of the file.
 """
 
 import difflib
@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypedDict
 
 from quorate.common import user_files
 from quorate.errors import UsageError
@@ -93,6 +93,95 @@ web = "gunicorn shop.wsgi -b 127.0.0.1:$PORT"
 # "POST /v1/charges*" = { status = 201, body = '{"paid": true}' }
 # fake = "python fake_payments.py $PORT"  # or let your own program respond
 """
+
+
+class ScenarioFile(TypedDict, total=False):
+    """The keys of a scenario file. Their docstrings become docs/reference/scenario.md."""
+
+    services: list[str]
+    """The servers to start: ``postgres``, ``mysql`` or ``mariadb``, ``kafka``, ``redis``, ``sentinel``, ``zookeeper``,
+    ``consul`` and ``eureka``. ``"mysql:13306"`` adds a port. The master of ``sentinel`` is named ``mymaster``; for
+    another name, use a compose file."""
+    compose: str
+    """A compose file whose servers replace ``services``. If it has PostgreSQL, the search needs ``--compose-allow
+    programs``. See docs/testing/compose.md."""
+    topics: list[str]
+    """The Kafka topics to create, each as ``"orders"`` or with its number of partitions, as ``"orders:3"``. The search
+    may reorder a topic's records as if it had several partitions, unless it is listed as ``"orders:1"``."""
+    build: str
+    """A command that runs once before the search, with access to the internet. It may put its results into
+    ``$BUILD``."""
+    schema: str
+    """The command that creates your tables before the apps start. See docs/search/scenario.md#a-slow-schema."""
+    setup: str
+    """A command that creates test data after the apps have started. Every run begins with this data."""
+    check: str
+    """A command that checks your own invariant. Any exit status but 0 is a finding."""
+    retry: list[str] | bool
+    """The actions or routes that callers repeat after a failure, or ``true`` for all. See
+    docs/search/method.md#retries."""
+    races: bool
+    """``false`` turns off races."""
+    later: int | bool
+    """How many seconds the search advances the clock to trigger scheduled work. The default is 25 hours, and ``false``
+    keeps the clocks unchanged. See docs/search/method.md#time-and-timers."""
+    quiet: float
+    """The longest time that an app sleeps in the middle of its work, in seconds. By default, the search measures this
+    time."""
+    timeout: float
+    """How many seconds an app may take to start, or a command to finish. The default is 120."""
+    ignore: list[str]
+    """Shell patterns for the tables, columns and keys that are not compared, such as ``"jobs.attempts"``. It can also
+    name SQLite files that the apps may change."""
+    accept: list[str]
+    """The harmless findings, doubts and gaps, as the lines that the report prints for them. See
+    docs/search/scenario.md#harmless-differences."""
+    outside: list[str]
+    """Other servers that the apps may use, such as ``"*:9200"`` or the path of a Unix socket. Their data is neither
+    restored nor compared."""
+    one_copy: list[str] | bool
+    """The apps that have only one instance in production, or ``true`` for all. See
+    docs/search/scenario.md#the-second-copy."""
+    traffic: str
+    """A command whose HTTP requests to ``$WEB`` are recorded and searched. See docs/search/requests.md."""
+    skip: list[str] | bool
+    """Shell patterns for the routes to leave out, such as ``"POST /imports/*"``. ``traffic`` still sends them, but
+    they are not searched. No request is generated for them, not even to verify ``login``."""
+    apps: dict[str, str | dict[str, str | int]]
+    """The command of each long-running process, by its name. The search injects faults into their requests, and
+    restarts them if they die. A command that contains ``$PORT`` is a web app. So is a table with a ``command`` and a
+    fixed ``port``, as in ``web = { command = "./server", port = 8080 }``."""
+    actions: dict[str, str]
+    """Requests that you write yourself, each as a name and a command. Each command must exit with status 0 when it runs
+    alone."""
+    env: dict[str, str]
+    """Further environment variables, such as ``CELERY_BROKER_URL = "$REDIS_URL"``."""
+    http: dict[str, str | dict[str, str | int]]
+    """The responses of the server at ``$HTTP_URL``, whose default is status 200. Each has a ``status`` and a ``body``,
+    as in ``"POST /charges" = { status = 201, body = "{}" }``. The path is a shell pattern. To use your own server
+    instead, set ``fake`` to a command that starts it on ``$PORT``."""
+    openapi: str
+    """The OpenAPI document from which requests are generated: a file, or a path that the first web app serves. A file
+    may refer to other files with ``$ref``, but a served document must be complete. See
+    docs/search/requests.md#an-openapi-document."""
+    login: str | list[str]
+    """A command that logs in for the generated requests, or a list with one command for each role. It may print a JSON
+    response with a token, a token alone, a whole response with its cookies from ``curl -i``, or header lines such as
+    ``X-Api-Key: …``. To verify a login, the search needs a GET route without an id that responds differently with that
+    login than with a misspelled one."""
+    har: str
+    """A HAR file whose requests are repeated. See docs/search/requests.md#a-har-file."""
+    har_base: str
+    """The application's URL in the HAR file, such as ``"http://localhost:5173/dev-api"``. It is needed only if a proxy
+    has added a prefix, or if the file has several hosts."""
+    budget: str
+    """The default of ``--budget``, such as ``"10m"``. See docs/search/ci.md#budgets-and-shards."""
+    replicas: list[str]
+    """The addresses at which the apps expect a read replica: ``"db-replica"``, or ``"localhost:5433"`` together with
+    the service ``"postgres:5433"``. See docs/search/method.md#broken-assumptions."""
+    unordered: list[str] | bool
+    """The actions or routes whose sender may deliver them late or twice, such as webhooks. The right order is that of
+    the recorded requests, or of the lines in ``[actions]``. See docs/search/method.md#broken-assumptions."""
 
 
 class App(NamedTuple):
@@ -275,24 +364,7 @@ class _Table:
         return float(value)
 
 
-_KEYS: Final = (
-    *(
-        "services",
-        "compose",
-        "topics",
-        "build",
-        "schema",
-        "setup",
-        "check",
-        "retry",
-        "races",
-        "later",
-        "quiet",
-        "timeout",
-    ),
-    *("ignore", "accept", "outside", "one_copy", "traffic", "skip", "apps", "actions", "env", "http"),
-    *("openapi", "login", "har", "har_base", "budget", "replicas", "unordered"),
-)
+_KEYS: Final = tuple(ScenarioFile.__annotations__)
 
 
 def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scenario:

@@ -24,7 +24,8 @@ return redis.call('SET', KEYS[1], ARGV[1], 'KEEPTTL')"""
 class RedisKey(Key):
     """A string key of Redis 6 or later, or of Valkey. A write keeps its TTL.
 
-    The version is a hash of the value, so a key that returns to an earlier value has its earlier version.
+    The version is a hash of the value, so a key that returns to an earlier value has its earlier version. The client
+    must be allowed to run ``EVAL``.
 
     Args:
         client: A blocking or asyncio client of redis-py or valkey-py. It may come from ``Sentinel.master_for``.

@@ -356,6 +356,11 @@ def retry(function: Callable[..., Any] | None = None, /, **settings: Any) -> Any
     The whole function runs again, so it must roll back after an error, and must commit only once, at its end. A block
     of ``transaction`` does both.
 
+    In Django, do not increase the version yourself with ``F()``. If a signal handler increases it between your read and
+    your ``save``, every attempt fails with a conflict.
+
+    The deadline does not end every wait for a lock. MySQL and MariaDB wait for ``innodb_lock_wait_timeout``.
+
     Args:
         function: The function, when the decorator is used without parentheses.
         **settings: The arguments of ``Retry``.

@@ -55,6 +55,9 @@ class Row(Resource[Any]):
     return it, because only the columns that differ are written. Values are read as the driver returns them, and a dict
     or list is encoded for a JSON column. The result of an update is read back, so it includes the work of triggers.
 
+    An update bypasses your ORM, so it does not convert values, refresh instances or send signals. ``change`` must not
+    commit or roll back.
+
     Args:
         connection: A connection of psycopg, psycopg2, asyncpg, PyMySQL, aiomysql, sqlite3 or Django, or a connection,
             session, engine or session maker of SQLAlchemy. Threads and tasks must not share a connection or session.

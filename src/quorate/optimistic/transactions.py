@@ -74,6 +74,13 @@ def transaction(connection: Any) -> Transaction:
     the engine, because inside the block the session already has a connection. A session that uses several databases
     cannot be retried as a whole, so create a ``Session(engine)`` for the database that you change.
 
+    The session of a web request is usually in a transaction already, which a retry cannot repeat, so call
+    ``session.commit()`` directly before the block.
+
+    Under Django's ``ATOMIC_REQUESTS``, each attempt runs in a savepoint. Mark the view with ``non_atomic_requests`` if
+    your isolation level is above read committed, because every attempt would read the same snapshot. Do the same to
+    retry deadlocks in MySQL, where a deadlock rolls back the whole transaction.
+
     Args:
         connection: Any connection, session, engine or session maker that ``Row`` accepts. The block gets the
             connection or session.

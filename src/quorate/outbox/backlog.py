@@ -65,6 +65,8 @@ class Backlog:
 
     It is also a collector for prometheus_client: ``REGISTRY.register(Backlog(url))``.
 
+    docs/reference/metrics.md lists the metrics that it exports.
+
     Args:
         database: The database's address, as for ``Relay``.
 

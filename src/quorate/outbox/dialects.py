@@ -213,6 +213,9 @@ def dialect_of(name: str) -> Dialect:
 def ddl(database: str) -> list[str]:
     """Return the statements that create the tables of the outbox and the inbox, unless they exist.
 
+    Alembic 1.18 and later ignore these tables when they generate migrations. Django has no models for them, so
+    ``TransactionTestCase`` does not empty them between tests.
+
     Args:
         database: ``postgresql``, ``mysql``, ``mariadb``, or ``sqlite`` for unit tests.
 

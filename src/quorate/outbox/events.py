@@ -49,6 +49,18 @@ def add(
 
     The call is one INSERT, and never commits. Like any other INSERT, it is lost unless you commit afterwards.
 
+    A session that can use several databases is refused, because the event could commit in one database while your
+    change fails in another. This applies if you use ``binds``, Flask-SQLAlchemy's ``SQLALCHEMY_BINDS``, or your own
+    ``get_bind``. Flush such a session yourself, and pass ``session.connection(bind_arguments={"mapper": Order})``.
+
+    With another ORM, pass what runs that ORM's transaction:
+
+    - SQLModel: the session.
+    - Peewee: ``db.connection()``, inside ``atomic()``.
+    - Pony: ``db.get_connection()``.
+    - Tortoise, with ``aadd``: the connection from the transaction's ``acquire_connection()``.
+    - Piccolo, with ``aadd``: ``transaction.connection``.
+
     Args:
         connection: A connection of psycopg 3 or 2, PyMySQL, sqlite3 or Django, or a session or connection of
             SQLAlchemy. A session is flushed first.

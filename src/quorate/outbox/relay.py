@@ -63,6 +63,13 @@ class Relay:
     Any number of relays may run for one outbox. One of them publishes, and another takes over about five seconds after
     it has failed. A relay logs the errors of the database and of Kafka, and retries each event until it is published.
 
+    The pauses between the retries grow up to ten seconds. Give every relay of an outbox all of its destinations, and
+    give the requests of ``send`` a timeout.
+
+    On PostgreSQL, the connection's ``search_path`` selects the schema. For TLS, add
+    ``?sslmode=verify-full&sslrootcert=FILE`` to a PostgreSQL URL, or ``?ssl_ca=FILE`` to a MySQL URL. An option that
+    the relay cannot apply is an error.
+
     Args:
         database: A URL such as ``postgresql://user@host/shop`` or ``mysql://user@host/shop``, a connection string of
             libpq, SQLAlchemy's ``engine.url``, or Django's ``settings.DATABASES["default"]``. The relay opens a

@@ -33,6 +33,9 @@ def delay(
 ) -> UUID:
     """Add a task to the connection's transaction. A relay sends it at least once if the transaction commits.
 
+    Chains and groups are not supported. Tasks with the same ``ordering_key`` also run in order only if one worker
+    process serves their queue, and no task is retried.
+
     Args:
         connection: A connection or session, as for ``add``.
         task: A task of Celery or Django. For options, pass ``task.s().set(...)`` or ``task.using(...)``.
@@ -79,6 +82,9 @@ def celery_sender(app: Any) -> Callable[[PendingEvent], None]:
     """Return the function with which a relay sends tasks to the broker of a Celery application.
 
     It imports the application's task modules, as a worker does, because a task's own options select its queue.
+
+    With Redis, a task that was interrupted runs again only after the ``visibility_timeout``, which is one hour by
+    default.
 
     Args:
         app: The ``Celery`` object.

@@ -52,6 +52,12 @@ class Cluster:
     It runs from ``start`` to ``close``, or inside ``with`` or ``async with``. It also ends when this process exits for
     any reason. Methods block until they have taken effect; call them through ``asyncio.to_thread`` from a coroutine.
 
+    Unless you pass ``data_dir``, the data is deleted when the cluster stops, and two defaults make the cluster faster:
+
+    * Quorate's members omit fsync. A killed member still loses nothing, because the kernel keeps its writes.
+    * ``__consumer_offsets`` and ``__transaction_state`` have 3 partitions each instead of 50. To change that, set
+      ``offsets.topic.num.partitions`` and ``transaction.state.log.num.partitions`` in Kafka's ``config``.
+
     Examples:
         >>> from quorate.testing import Cluster
         >>> with Cluster(kafka=1) as cluster:

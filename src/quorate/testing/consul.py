@@ -28,6 +28,9 @@ class RegistryService(HostsService):
     """Consul's server agents. Consul clients connect to ``consul``, and Curator clients to the ZooKeeper ensemble.
 
     ``faults`` applies to the APIs of Consul and Eureka.
+
+    As in Consul, services and sessions belong to the agent that created them. Eight seconds after a test kills that
+    agent, its services become unhealthy and its sessions end.
     """
 
     name = "consul"

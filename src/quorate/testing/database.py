@@ -35,6 +35,8 @@ class DatabaseService(Service):
     def reset(self) -> None:
         """Drop all databases, with their sessions and prepared transactions, and create one with the schema.
 
+        PostgreSQL's database ``postgres`` is created again too.
+
         Roles and users remain, unless the schema has created them. A server with init files is instead started again
         without its data, as a new container is, so that those files run again.
         """

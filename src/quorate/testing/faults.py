@@ -5,11 +5,14 @@ docs/testing/faults.md lists the actions, operations and selectors. The followin
 Redis:
 
 * The selector ``key`` also matches a channel, or a key that a script declares.
+* An injected error in a queued command makes ``EXEC`` fail too, as it does when Redis refuses to queue a command.
 * Rules do not affect the commands that sentinels and replicas send.
 * Clients connect through a small proxy, so ``CLIENT LIST`` shows a Unix socket, and ``CONFIG GET port`` returns 0.
 
 PostgreSQL:
 
+* An injected error fails the whole transaction.
+* The selector ``client`` matches the ``application_name``. The proxy does not support TLS.
 * In a pipeline, all statements up to the Sync message count as one request.
 * A list as reports print it, such as ``table="coupon,wallet"``, matches a request that has all of these names.
 * Calling one of the application's ``VOLATILE`` functions counts as a write. Quorate cannot see which tables a function
@@ -17,6 +20,10 @@ PostgreSQL:
 
 MySQL and MariaDB:
 
+* The request that commits need not follow a ``BEGIN``. It can commit implicitly, as ``SET autocommit = 1`` does.
+* The error ``lock_deadlock`` rolls the transaction back, and so does any error at a ``COMMIT``. Other errors fail only
+  one statement. The application must roll back an XA transaction itself.
+* The selector ``client`` matches the ``program_name``.
 * Rules assume that all tables support transactions.
 * A query with several statements counts as one request.
 * The action ``error`` does not apply to a statement whose parameters the client has streamed with
@@ -24,8 +31,8 @@ MySQL and MariaDB:
 * ``CALL`` and the SQL command ``EXECUTE`` count as writes to unknown tables. So does a call to a stored function,
   unless the function is declared with ``NO SQL`` or ``READS SQL DATA``. Add the rule before the client connects,
   because the proxy looks up these declarations only for new connections, and only while a rule exists.
-* The proxy does not support TLS, so Connector/J may need ``allowPublicKeyRetrieval=true`` to log in to MySQL with a
-  password.
+* The proxy supports neither compression nor TLS, so Connector/J may need ``allowPublicKeyRetrieval=true`` to log in to
+  MySQL with a password.
 """
 
 from types import TracebackType
@@ -49,7 +56,7 @@ class Selection(TypedDict, total=False):
     path: str
     """The path of a znode, or of an HTTP request without its query."""
     key: str
-    """A key of Consul, of Redis or of the store."""
+    """A key of Redis, of the store, or of Consul's ``/v1/kv/`` and ``/v1/txn``."""
     query: str
     """A name in the query of an HTTP request, such as ``cas`` or ``acquire``."""
     table: str
@@ -147,6 +154,8 @@ class RequestFaults:
     ) -> FaultRule:
         """Respond with an error.
 
+        In Kafka, only a request whose response has a field for the error code matches.
+
         Args:
             operation: The operation, such as ``Produce``.
             error: The name of one of the protocol's errors, or an HTTP status.
@@ -180,7 +189,8 @@ class RequestFaults:
     def kill_client(self, operation: str, *, after_commit: bool = False, **selection: Unpack[Selection]) -> FaultRule:
         """Kill the process that sent the request with SIGKILL, and end its sessions and group memberships.
 
-        Only the requests of the test's child processes and their descendants match, so the test itself survives.
+        Only the requests of the test's child processes and their descendants match, so the test itself survives. The
+        process must run on Linux, outside a container. Its Consul session ends only when its TTL expires.
 
         Args:
             operation: The operation, such as ``OffsetCommit``.
@@ -190,7 +200,11 @@ class RequestFaults:
         return self._add("kill_client", operation, after_commit=after_commit, **selection)
 
     def expire(self, operation: str, **selection: Unpack[Selection]) -> FaultRule:
-        """End the sender's ZooKeeper or Consul session, or its Kafka group membership, just before the request."""
+        """End the sender's ZooKeeper or Consul session, or its Kafka group membership, just before the request.
+
+        Only a request that belongs to a session or a group member matches, such as ``OffsetCommit``. Kafka responds
+        with ``UNKNOWN_MEMBER_ID``, ZooKeeper closes the connection, and Consul still executes the request.
+        """
         return self._add("expire", operation, **selection)
 
     def crash(self, operation: str, *, after_commit: bool = False, **selection: Unpack[Selection]) -> FaultRule:

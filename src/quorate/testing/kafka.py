@@ -28,7 +28,8 @@ class KafkaService(HostsService):
     """The Kafka brokers. ``hosts`` is the value for ``bootstrap.servers``, and ``leader`` is the active controller.
 
     The helpers connect as ``admin``, retry while leaders change, and raise a ``QuorateError`` if they fail. In the
-    methods that return client settings, ``user`` is ``admin`` or one of the specification's ``users``.
+    methods that return client settings, ``user`` is ``admin`` or one of the specification's ``users``. The helpers use
+    the real time, also under freezegun.
     """
 
     name = "kafka"

@@ -261,6 +261,15 @@ class Service:
 
         The clocks stay ahead afterwards. Timeouts between members are not affected.
 
+        Sentinel, Redis and the SQL databases do not support this method. In the other services, these things expire:
+
+        * ZooKeeper: TTL nodes (with ``extendedTypesEnabled``), empty containers, and the sessions of disconnected
+          clients.
+        * The store and the registry: leases, sessions and TTL checks. The effect is as if the clients had been paused
+          for that time, and had renewed nothing.
+        * Kafka: log segments whose records are all older than ``retention.ms``. A broker deletes them only if it can
+          reach a quorum of the controllers. Consumer groups keep their members.
+
         Raises:
             ClusterError: The service's clock cannot be advanced.
         """

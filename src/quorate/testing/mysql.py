@@ -3,7 +3,7 @@
 Quorate starts the product that the user asks for. If that product is missing, it stops with an error, even if the other
 one is installed. An existing data folder is always opened with the product that created it, with a warning if the user
 asked for the other. The first start takes several seconds longer, because it creates the system tables. They are cached
-in ``~/.cache/quorate/mysql``.
+in ``~/.cache/quorate/mysql``. For both products, the member is called ``mysql/1``.
 
 For the host ``localhost``, the command-line clients and mysqlclient would use the Unix socket of the user's own server.
 These variables protect that server:

@@ -1,4 +1,9 @@
-"""The real PostgreSQL server of a test cluster."""
+"""The real PostgreSQL server of a test cluster.
+
+Text has the case and order of the image ``postgres``. The locale is ``en_US.UTF-8`` if the machine has it, and
+otherwise ICU's ``en-US``, which orders some punctuation differently. Before PostgreSQL 15, or without ICU, it is
+``C.UTF-8`` instead.
+"""
 
 import os
 from collections.abc import Collection

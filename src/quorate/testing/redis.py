@@ -87,7 +87,8 @@ class RedisService(_RespService):
 class SentinelService(_RespService):
     """The sentinels, and the Redis servers that they monitor under the name ``master_name``.
 
-    ``faults`` and ``requests`` are those of the Redis servers.
+    ``faults`` and ``requests`` are those of the Redis servers. A number selects a sentinel, as in ``sentinel[1]``.
+    ``delay`` slows down the sentinels, and ``redis.delay`` the Redis servers.
     """
 
     name = "sentinel"

@@ -1,4 +1,7 @@
-"""The specifications from which ``Cluster`` and the pytest marker start services."""
+"""The specifications from which ``Cluster`` and the pytest marker start services.
+
+The keyword of each is its name in lower case, as in ``Cluster(sentinel=Sentinel(nodes=3))``.
+"""
 
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -28,7 +31,11 @@ class Spec:
     config: Mapping[str, str | int | float | bool] = field(default_factory=dict, kw_only=True)
     """Settings for every member, named as in the service's configuration file. They override the defaults."""
     port: int | None = field(default=None, kw_only=True)
-    """The client port of the first member. The others use the next ports. By default, free ports are chosen."""
+    """The client port of the first member. The others use the next ports. By default, free ports are chosen.
+
+    Tests that use the same fixed ports cannot run in parallel. With pytest-xdist, put them into one ``xdist_group``,
+    and use ``--dist loadgroup``.
+    """
     tls: Tls = field(default=False, kw_only=True)
     """Whether clients must use TLS. With ``"mutual"``, they need a certificate too. Certificates are generated."""
 
@@ -138,7 +145,8 @@ class Registry(Spec):
     """Consul's server agents, together with a ZooKeeper ensemble for Curator's clients.
 
     ``config`` has the keys of Consul's configuration, such as ``session_ttl_min`` or ``limits.kv_max_value_size``.
-    The ensemble is a separate registry, unless ``zookeeper.curator_path`` turns on the bridge to it.
+    The ensemble is a separate registry, unless ``zookeeper.curator_path`` turns on the bridge to it. With that
+    bridge, ZooKeeper cannot use TLS.
 
     Examples:
         >>> from quorate.testing import Cluster, Registry

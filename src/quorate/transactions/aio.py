@@ -144,6 +144,11 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
 
         Inside a block of this coordinator, the new block joins that transaction and keeps its time limit.
 
+        If an exception leaves the inner block, and you catch it, the outer block ends with ``AbortedError``, unless a
+        savepoint around the inner block has undone it. Inside ``outside()``, a block begins an independent transaction.
+
+        Committing or rolling back can take up to five seconds beyond the time limit.
+
         Args:
             timeout: The time limit in seconds (0.001 to 86,400), counted from this call, or None for the coordinator's.
 
@@ -296,6 +301,15 @@ class Transaction(BaseTransaction):
         self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False
     ) -> Coroutine[Any, Any, Any]:
         """Start a branch of this transaction in a participant. Await the result.
+
+        The supported drivers are psycopg 3, asyncpg, PyMySQL, mysqlclient, aiomysql and asyncmy. Take a connection from
+        your own pool before the block, and return it afterwards. If you return it earlier, the transaction fails, and
+        so may the statements of the connection's next user. If several tasks or threads share a participant, enlist it
+        before you start them.
+
+        The databases refuse ``set transaction isolation level`` inside a branch, so pass ``isolation``. With
+        SQLAlchemy, use its own option ``isolation_level``. A branch is prepared even if it wrote nothing, unless it is
+        ``read_only``.
 
         Args:
             what: One of three things. (1) A participant or its name. The coordinator then provides a connection. (2) An

@@ -74,6 +74,8 @@ class BaseCoordinator[ClientT: (AsyncClient, Client), ExecutorT: (AsyncExecutor,
             sweep_every: The seconds between recovery sweeps, counted across all coordinators with the same
                 participants. None disables this coordinator's own sweeps.
             keep: How long the record of a finished transaction is kept, in seconds after the transaction's deadline.
+                If the services of a space have different values, the longest applies, also for a week after its last
+                use.
             watch: Called with "before" or "after" and the name of each step of the protocol.
                 ``quorate.testing.crash_coordinator`` uses it.
 
@@ -188,6 +190,9 @@ class BaseTransaction:
 
         Hooks run in the order of registration, before ``commit`` returns, in the thread or task that commits. They
         never run if the transaction is aborted or in doubt. An exception in a hook is logged and otherwise ignored.
+
+        A crash can skip them. They do run before ``NotYetAppliedError`` is raised, although a participant may not show
+        the changes yet.
 
         Args:
             hook: A function without arguments. The asyncio coordinator also accepts a coroutine function.

@@ -5,16 +5,6 @@ Example::
     orders = Postgres("orders", "host=db1 dbname=shop user=app")
     stock = MariaDB("stock", host="db2", database="shop", user="app", password="...")
     billing = MySQL("billing", host="db3", database="shop", user="app", password="...")
-
-MariaDB and MySQL have these limits, besides those in docs/fix/transactions-participants.md:
-
-- If a connection breaks after its branch is prepared, MariaDB can report a commit without committing. Quorate detects
-  this, but the branch keeps its locks until you restart the server.
-- ``ALTER TABLE`` waits for prepared branches, and commits wait while ``FLUSH TABLES WITH READ LOCK`` is in effect.
-- On MySQL, using a temporary table in a branch fails with error 4091.
-- Without TLS, asyncmy 0.3.0 fails with error 2061 if it is the first client to log in after MySQL restarts.
-- If you use the certificates that MySQL generates, choose the ``ssl_mode`` ``VERIFY_CA``, because these certificates
-  contain no host name to verify.
 """
 
 from collections.abc import Sequence
@@ -63,6 +53,16 @@ class Postgres(PostgresParticipant):
 
     It needs ``max_prepared_transactions`` above 0, unless it holds the decision log.
 
+    The restrictions on prepared branches, such as that on ``NOTIFY``, apply neither to the database that holds the
+    decision log, nor to a transaction with only one participant. To use a foreign table's data, add the remote database
+    as a participant.
+
+    Each process needs ``max_open`` + 4 in ``max_connections``. Behind PgBouncer with ``direct``, the server needs only
+    PgBouncer's ``pool_size``, plus 4 for each process. Without ``direct``, ``pool_size`` must be ``max_open`` + 4 for
+    each process. If your application has its own connection pool, replace ``max_open`` with that pool's size plus its
+    overflow. ``max_prepared_transactions`` must be at least the number of concurrent transactions in all processes,
+    which can exceed ``pool_size``.
+
     Examples:
         >>> from quorate.transactions import Postgres
         >>> from quorate.transactions.sync import Coordinator
@@ -87,7 +87,7 @@ class Postgres(PostgresParticipant):
                 second phase and recovery use it, so that they never wait for one of the pooler's connections.
             max_open: The maximum number of connections for transactions. Further transactions wait in order.
             **options: Further arguments of ``psycopg.connect`` for those connections, such as ``row_factory``. Set
-                ``prepare_threshold=None`` behind PgBouncer in transaction pooling mode.
+                ``prepare_threshold=None`` behind a PgBouncer older than 1.21 in transaction pooling mode.
 
         Raises:
             UsageError: An argument is invalid.
@@ -223,6 +223,15 @@ class MariaDB(XaDatabase, MariaDBParticipant):
 
     The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
 
+    All tables must support XA transactions, and the server's clock must be within a minute of your application's. If
+    the database holds the decision log, ``innodb_flush_log_at_trx_commit`` must be 1, and so must ``sync_binlog`` if
+    the binary log is on.
+
+    ``ALTER TABLE`` waits for prepared branches, and commits wait while ``FLUSH TABLES WITH READ LOCK`` is in effect. If
+    a connection breaks after its branch is prepared, MariaDB can report a commit without committing. Quorate detects
+    this, but the branch keeps its locks until you restart the server. docs/fix/transactions-participants.md has the
+    limits that can affect your data.
+
     Examples:
         >>> from quorate.transactions import MariaDB
         >>> from quorate.transactions.sync import Coordinator
@@ -238,6 +247,18 @@ class MySQL(XaDatabase, MySQLParticipant):
     """A MySQL database (version 8.4 or later) as a participant, through XA. Its user needs ``XA_RECOVER_ADMIN``.
 
     The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
+
+    The user also needs ``SELECT``, ``INSERT``, ``DELETE`` and ``CREATE`` on that table, and ``CONNECTION_ADMIN`` if
+    your programs connect as a different user. To show locks, ``quorate txn describe`` needs ``PROCESS``, and ``SELECT``
+    on ``performance_schema``.
+
+    The requirements of ``MariaDB`` apply too, as do the waits of ``ALTER TABLE`` and ``FLUSH TABLES``. MySQL also has
+    these limits:
+
+    - Using a temporary table in a branch fails with error 4091.
+    - Without TLS, asyncmy 0.3.0 fails with error 2061 if it is the first client to log in after MySQL restarts.
+    - If you use the certificates that MySQL generates, choose the ``ssl_mode`` ``VERIFY_CA``, because these
+      certificates contain no host name to verify.
 
     Examples:
         >>> from quorate.transactions import MySQL

@@ -60,6 +60,16 @@ def participant(alias: str = "default", name: str = "", kind: str = "mariadb", *
 
     The participant follows the alias when Django's test runner switches it to a test database.
 
+    The driver can be psycopg 3, mysqlclient or PyMySQL. Django treats the coordinator's transaction as an outermost
+    ``atomic`` block:
+
+    - An inner ``atomic`` block sets a savepoint in every enlisted database.
+    - A callback of ``transaction.on_commit`` runs after the coordinator commits. Its exceptions are logged instead of
+      being raised.
+    - After ``set_rollback(True)``, or if you catch a database error without an inner ``atomic`` block, the transaction
+      ends with ``AbortedError``.
+    - ``commit``, ``rollback``, ``set_autocommit`` and ``atomic(durable=True)`` raise an error.
+
     Args:
         alias: The database's alias.
         name: The participant's name, by which recovery finds its branches. The default is the alias.

@@ -64,6 +64,12 @@ def transactional(coordinator: aio.Coordinator | sync.Coordinator, timeout: floa
     its outcome is unknown, the client gets 500. The reason is logged but not sent to the client, because it contains
     server names.
 
+    You cannot retry conflicts with this dependency, because all attempts would share one transaction. Open the
+    transaction yourself, in a function with ``@optimistic.retry``. You cannot enlist a Django connection either,
+    because it belongs to a single thread. Use ``with coordinator.transaction()`` inside the path operation instead. A
+    block in your own ``def`` dependency with ``yield`` raises ``UsageError``, because FastAPI hides it from the path
+    operation.
+
     Args:
         coordinator: The asyncio coordinator for ``async def`` path operations, or the blocking one for ``def``. If the
             path operation does not match the coordinator, a request raises ``UsageError``.

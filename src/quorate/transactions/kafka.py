@@ -62,6 +62,21 @@ class Kafka(KafkaParticipant):
     ``enlist`` returns a producer, whose events and offsets commit with the transaction for ``read_committed``
     consumers.
 
+    The producer's methods only add to a buffer, so you do not await them, even with asyncio.
+
+    Any coordinator may have to recover another program's transaction. Every coordinator therefore needs these ACLs for
+    the topics and groups of all programs in the space:
+
+    - Write on the transactional ids with the prefix ``quorate.<space>.<participant>.``. Do not grant this to other
+      users, because it lets them end your transactions.
+    - Write and Read on the topics that you send events to. Recovery reads them to find out how a transaction ended.
+    - Read and Write on the topic ``quorate.<space>.<participant>.witnesses``, and Create unless it already exists.
+    - Read on the consumer groups and their topics, if you use ``send_offsets``.
+
+    If the decision log is in a database, transactions that send events fail while the topic of the witnesses is
+    unavailable. A Kafka transaction that was open when that log lost its data may block ``read_committed`` consumers
+    until ``transaction_timeout`` has passed.
+
     Examples:
         >>> from quorate.transactions import Kafka, Postgres
         >>> from quorate.transactions.sync import Coordinator

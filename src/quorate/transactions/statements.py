@@ -32,6 +32,10 @@ def outside() -> AbstractContextManager[object]:
     The enlisted connections of Django and SQLAlchemy are refused instead. A task that you start inside it stays
     independent. Use a plain ``with``, also in asyncio.
 
+    Without it, a block refuses every statement of Django or SQLAlchemy that is not enlisted. That includes reads,
+    signal handlers, and the asyncio tasks that the block starts. Writes of ``quorate.optimistic`` that would commit by
+    themselves are refused too.
+
     Examples:
         >>> from sqlalchemy import create_engine, text
         >>> from quorate.transactions import Postgres, outside

@@ -54,6 +54,9 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
     Use it with ``with``, which calls ``start`` and ``close``. The arguments of the constructor are described in
     ``coordinator.BaseCoordinator``.
 
+    You can create a coordinator before your server forks, but a transaction must end in the process that began it. With
+    OpenTelemetry, each transaction has a span named ``transaction``.
+
     Examples:
         >>> from quorate.transactions import Postgres
         >>> from quorate.transactions.sync import Coordinator
@@ -165,6 +168,11 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
 
         Inside a block of this coordinator, the new block joins that transaction and keeps its time limit.
 
+        If an exception leaves the inner block, and you catch it, the outer block ends with ``AbortedError``, unless a
+        savepoint around the inner block has undone it. Inside ``outside()``, a block begins an independent transaction.
+
+        Committing or rolling back can take up to five seconds beyond the time limit.
+
         Args:
             timeout: The time limit in seconds (0.001 to 86,400), or None for the coordinator's. It starts now.
 
@@ -264,6 +272,10 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
 
         You need not call ``start`` first. An unreachable or misconfigured server is reported as a finding, and raises
         no exception.
+
+        One optional privilege that it reports is EXECUTE on ``pg_read_file(text)``. Recovery needs it to name the lost
+        transactions if a promoted PostgreSQL server restarts or fails over again before the next sweep. Note that this
+        privilege can read the whole data directory.
         """
         return self.executor.run(diagnose(self.engine.participants, self.engine.log, self.engine.timeout))
 

@@ -18,6 +18,10 @@ from quorate.node.maintenance import backup
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "Apache's servers can read the snapshot in a ZooKeeper backup. For Consul's agents, use `consul snapshot` "
+        "instead."
+    )
     services = parser.add_subparsers(dest="service", metavar="SERVICE", required=True)
     zookeeper = services.add_parser(
         "zookeeper", help="back up a Quorate or Apache ensemble; run this on a member's machine"

@@ -74,7 +74,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add(
         "--real-restarts",
         action="store_true",
-        help="restart processes for every crash and later clock, and wait in real time (slower)",
+        help="run the apps' commands unchanged, restart them for every crash and later clock, and wait in real time "
+        "(slower; timers then need libfaketime)",
     )
     add("--rebuild-schema", action="store_true", help="run schema again, even if an earlier search has kept its result")
     add("--host-network", action="store_true", help="run without isolation, so that your own servers can be reached")
@@ -88,7 +89,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--junit-xml", metavar="FILE", help="also write the result as JUnit XML")
     add("--html", metavar="FILE", help="also write a report with sequence diagrams")
     add("--sarif", metavar="FILE", help="also write the findings as SARIF, with which GitHub annotates their lines")
-    add("--lang", choices=LANGUAGES, help="the language of the reports (default: that of the locale)")
+    add("--lang", choices=LANGUAGES, help="the reports' language, but not that of errors (default: the locale's)")
     add("--json", metavar="FILE", nargs="?", const="-", help="also write the result as JSON (default: standard output)")
     add(
         "--upstream",
@@ -108,6 +109,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="take the servers from compose.yaml or FILE, not from the scenario (may be repeated)",
     )
     up_options.add_compose_arguments(parser)
+    parser.epilog = (
+        "A test of --test tries all races of its routes if its finding was a race, and otherwise all their faults. "
+        "Status 0 means that the bug is gone, although the report may show other bugs that the test's file lists in "
+        "`other_anomalies` and `other_data`. Status 1 means that the bug exists, or that these routes have a new one. "
+        "With status 2 or 3, the test proves nothing, and says why. If your traffic takes long, name a scenario that "
+        "sends only these requests under `scenario` in the file. Traffic from --record cannot run again, so pass its "
+        "--recording. For pytest, put such options under `quorate_explore_options` in its configuration."
+    )
 
 
 def run(arguments: argparse.Namespace) -> int:

@@ -24,6 +24,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the cluster's id (default: that of the node's other directories, or a random one for a new cluster)",
     )
     kafka.add_argument("--override", metavar="KEY=VALUE", action="append", default=[], help="as for quorate kafka")
+    kafka.epilog = (
+        "For a new cluster, run --new-cluster on one controller, which prints the command for the other nodes. For a "
+        "replaced disk or an added node, use --join and --cluster-id, with the cluster.id from another node's "
+        "meta.properties. An added or replaced log directory needs only --join."
+    )
     kafka.set_defaults(action=_kafka)
     for sub in (kv, kafka):
         purpose = sub.add_mutually_exclusive_group(required=True)

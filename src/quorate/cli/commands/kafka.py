@@ -27,6 +27,15 @@ _SECRET = re.compile(r"password|secret|jaas\.config|\.key$")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "With several controllers, --export writes each one's copy of the metadata, its offer, to "
+        "__cluster_metadata-0/quorate/offers. Copy each offer to that folder on the other controllers, and run the "
+        "command again on all of them. A controller that has finished keeps all offers in "
+        "__cluster_metadata-0/quorate-OFFSET-EPOCH/offers. To cancel an export, remove "
+        "__cluster_metadata-0/quorate/offers on every controller. That is safe only if no controller has finished, "
+        "and none has a file whose name begins with quorate-kafka-export-is-unfinished. If a controller has never "
+        "received the metadata, cancel, run all controllers until they are ready, and export again."
+    )
     parser.add_argument(
         "file",
         metavar="SERVER.PROPERTIES",

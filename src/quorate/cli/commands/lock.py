@@ -36,6 +36,10 @@ _TOKEN: Final = "QUORATE_LOCK_TOKEN"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "The command gets the lock's fencing token in $QUORATE_LOCK_TOKEN. If the lock is lost, the command gets "
+        "SIGTERM, and SIGKILL 5 s later."
+    )
     connection_arguments(parser)
     parser.add_argument(
         "--wait",

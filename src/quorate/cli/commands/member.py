@@ -32,6 +32,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     actions.add_parser("list", parents=[where], help="show the members and their roles")
     add = actions.add_parser("add", parents=[where], help="add a member, which must already be running")
+    add.epilog = (
+        "You can repeat a failed command. With --zookeeper, an existing ID changes that member's addresses, and makes "
+        "it a voter, or an observer with --observer."
+    )
     replace = actions.add_parser("replace", parents=[where], help="add a member, and remove the one that it replaces")
     replace.add_argument("old", type=int, metavar="OLD", help="the ID of the member to remove; it may be dead")
     for sub in (add, replace):
@@ -50,6 +54,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     lead.add_argument("id", type=int, metavar="ID")
     move = actions.add_parser("move", help="let a stopped member of a store start with the new addresses in its file")
+    move.epilog = (
+        "To move all members at once, put all new addresses in every file, and run this command for each member."
+    )
     move.add_argument("config", metavar="FILE.toml", help="its configuration file")
     output.add_argument(move)
     force = actions.add_parser(
@@ -60,7 +67,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     output.add_argument(force)
     key = actions.add_parser("key", help="create the key with which the members of a cluster authenticate each other")
-    key.add_argument("key", metavar="FILE", help="the new file; copy it to every member's host (docs/servers/kv.md)")
+    key.epilog = (
+        "To rotate the key without a restart, add the new key as the second line of the file. Then move it to the "
+        "first line, and finally remove the old key. Complete each step on all hosts before the next. If coordinators "
+        "have a derived key, generate and distribute it again after the new key has moved to the first line, and "
+        "before you remove the old key."
+    )
+    key.add_argument(
+        "key", metavar="FILE", help="the new file; copy it to every member's host, readable only by its owner"
+    )
     key.add_argument(
         "--for-coordinators",
         metavar="KEY",

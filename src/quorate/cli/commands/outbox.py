@@ -28,7 +28,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--database",
         metavar="URL",
         default=os.environ.get("DATABASE_URL"),
-        help="postgresql://…, mysql://… or mariadb://… (default: $DATABASE_URL)",
+        help="postgresql://…, mysql://… or mariadb://…; for TLS, add ?sslmode=verify-full&sslrootcert=FILE for "
+        "PostgreSQL, or ?ssl_ca=FILE for the others (default: $DATABASE_URL)",
     )
     common = argparse.ArgumentParser(add_help=False, parents=[where])
     output.add_argument(common)

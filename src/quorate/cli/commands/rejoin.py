@@ -13,6 +13,13 @@ _KAFKA_FILE = "SERVER.PROPERTIES"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "Nothing is deleted. A store member's logs move to set-aside-N in its data directory, which `quorate restore "
+        "kv` can read. A Kafka controller's log moves to __cluster_metadata-0/set-aside-N. ZooKeeper's version-2 "
+        "moves to set-aside-N, in dataDir and in dataLogDir. To read those znodes, copy the contents of both "
+        "directories into one folder, and restore it to a standalone server. docs/servers/runbook.md says which nodes "
+        "to rejoin."
+    )
     services = parser.add_subparsers(dest="service", metavar="SERVICE", required=True)
     for service, action, file, purpose in (
         ("zookeeper", rejoin.zookeeper, "zoo.cfg", "a member of a ZooKeeper ensemble"),
@@ -23,7 +30,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         sub = services.add_parser(service, help=purpose)
         # As with `quorate kafka`, the variables of Kafka's container images can replace the file.
         optional = "?" if file == _KAFKA_FILE else None
-        sub.add_argument("config", metavar=file, nargs=optional, help="the stopped node's configuration file")
+        default = " (default: the KAFKA_* variables)" if optional else ""
+        sub.add_argument("config", metavar=file, nargs=optional, help=f"the stopped node's configuration file{default}")
         sub.set_defaults(action=action)
         output.add_argument(sub)
 

@@ -15,6 +15,10 @@ from quorate.node.maintenance.restore_kafka import restore_controller
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "Read docs/servers/operations.md#backup-and-restore first. If the command reports that a part of the log is "
+        "missing from a copy of a data folder, remove quorate.superblock from the copy to restore the remainder."
+    )
     services = parser.add_subparsers(dest="service", metavar="SERVICE", required=True)
     zookeeper = services.add_parser("zookeeper", help="restore a member of a Quorate or Apache ensemble")
     zookeeper.add_argument("config", metavar="ZOO.CFG", help="the new member's configuration file")

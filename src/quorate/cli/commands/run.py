@@ -53,6 +53,13 @@ class _Topic(NamedTuple):
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "%(prog)s [OPTION …] -- COMMAND [ARGUMENT …]"
+    parser.epilog = (
+        "The exit status is that of COMMAND, or 128 + N if signal N ends COMMAND or interrupts the cluster's start. "
+        "It is 1 if COMMAND succeeds, but leaves behind a fault rule that never fired, and 2 if an option or a file "
+        "is malformed. It is 125 if the cluster cannot start, 126 if COMMAND cannot be executed, and 127 if it does "
+        "not exist. COMMAND can use the terminal, and receives signals such as Ctrl-C. If `quorate run` is killed "
+        "with SIGKILL, COMMAND gets SIGTERM, and the cluster is still removed."
+    )
     parser.add_argument(
         "--topic",
         metavar="NAME[:PARTITIONS[:REPLICAS]]",

@@ -45,6 +45,17 @@ _NAME_COLUMNS = ("masters", "in-sync")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "The exit status is 1 if a member does not serve: it does not respond, lacks the committed state, is copying "
+        "partitions that it lost, is fenced, has no quorum, or has had three internal errors within five minutes. It "
+        "is also 1 if the given members have different cluster ids, leaders or member lists. Without --members-only, "
+        "the command also fails if partitions are offline or out of sync, if Redis cannot fail over, or if a new "
+        "client's requests fail, for example because an advertised address is wrong. Pass the client port of a Kafka "
+        "broker, and the controller port of a dedicated controller. The command only warns if a check needs psql, "
+        "$REDISCLI_AUTH or $CONSUL_HTTP_TOKEN and lacks it, or if there are too few brokers for "
+        "transaction.state.log.replication.factor. It gets less information from Apache's servers, and does not "
+        "recognize HashiCorp's Consul."
+    )
     parser.add_argument(
         "members",
         metavar="HOST:PORT",

@@ -80,7 +80,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     resolve.add_argument(
         "--force", action="store_true", help="with --commit or --abort: decide it although its decision log is lost"
     )
-    resolve.add_argument("--reason", default="", metavar="TEXT", help="a note to store with the decision")
+    resolve.add_argument(
+        "--reason",
+        default="",
+        metavar="TEXT",
+        help="a note for the decision; --acknowledge, --force and an abort of an undecided transaction need it",
+    )
     actions.add_parser("sweep", parents=[common], help="run one round of recovery, and print the results")
     doctor = actions.add_parser(
         "doctor", parents=[common], help="check replication, timeouts, poolers and privileges, and show the guarantees"
@@ -89,7 +94,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     serve = actions.add_parser(
         "serve", parents=[where], help="sweep periodically, and serve metrics and health over HTTP"
     )
-    serve.add_argument("--http", metavar="HOST:PORT", help="the address for /metrics and /health (default: none)")
+    serve.add_argument(
+        "--http",
+        metavar="HOST:PORT",
+        help="the address for /metrics, and for /health, which returns 200 if a sweep has succeeded within three times "
+        "sweep_every; it needs the packages h11 and prometheus-client (default: none)",
+    )
     logs.add_argument(serve)
 
 

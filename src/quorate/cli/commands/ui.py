@@ -75,7 +75,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     others = parser.add_argument_group("other servers", "Quorate's or the originals, instead of `quorate up`")
     for name, what in _ENDPOINTS.items():
         others.add_argument(f"--{name}", metavar="HOST:PORT[,…]", help=what)
-    others.add_argument("--kafka-config", metavar="FILE", help="a Java client's properties, for Kafka's TLS and SASL")
+    others.add_argument(
+        "--kafka-config",
+        metavar="FILE",
+        help="a Java client's properties, for Kafka's TLS and SASL; --cacert and --cert then do not apply to Kafka",
+    )
     others.add_argument(
         "--zookeeper-auth-file", metavar="FILE", help="a file with digest:USER:PASSWORD or sasl:USER:PASSWORD"
     )

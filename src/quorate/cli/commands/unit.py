@@ -41,6 +41,10 @@ WantedBy=multi-user.target
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "Save the output in /etc/systemd/system. The unit counts as started once the server is serving, and systemd "
+        "restarts a server that fails or hangs, except after a configuration error."
+    )
     parser.add_argument("server", choices=_SERVERS, help="the subcommand that runs the server")
     parser.add_argument("file", metavar="FILE", help="the server's configuration file")
     parser.add_argument("--user", metavar="NAME", default="", help="the user to run as (default: root)")

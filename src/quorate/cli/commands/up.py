@@ -23,6 +23,13 @@ _DETACH_TIMEOUT = 2 * MINUTE
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "A member that dies is restarted, but a Redis server only after 5 s, so that a failover can happen first. The "
+        "members exit when `quorate up` exits, even if it is killed. If a port from --port or --port-base is busy, the "
+        "start fails. With --port-base N, the first member's ports are at these offsets from N. ZooKeeper: clients 0, "
+        "members 10 and 20, admin server 30. Key-value store: clients 40, status and metrics 45, members 50. Consul: "
+        "server 55, HTTP 60, agent 65. Sentinel: 80. Redis: 90. Kafka: metrics 70, broker 100, controller 110."
+    )
     parser.add_argument(
         "--data-dir",
         metavar="DIR",

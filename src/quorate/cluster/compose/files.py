@@ -25,11 +25,22 @@ class Permission(StrEnum):
     """The values of ``--compose-allow``: what a file may do only if the user trusts it."""
 
     FILES = "files"
-    """Read files outside the project."""
+    """Read files outside the project. Kafka may use config providers, which can read any file."""
     NETWORK = "network"
-    """Make servers contact other addresses than those of the file's members."""
+    """Make servers contact other addresses than those of the file's members.
+
+    For example, Consul's checks, watches and recursors, and Kafka's JWKS URL, may point to other hosts. Without this
+    permission, such settings are refused, and the running servers can resolve and reach only each other.
+    """
     PROGRAMS = "programs"
-    """Use settings and SQL that can run programs on this machine, or that are not known to be safe."""
+    """Use settings and SQL that can run programs on this machine, or that are not known to be safe.
+
+    * Sentinel may run scripts, and Consul may run scripts in its checks and watches.
+    * Redis may load modules and enable the ``DEBUG`` command.
+    * MySQL and MariaDB may run init files. These run as the root account, which can write files as the user.
+    * The PostgreSQL user becomes a superuser, and init files may use any of psql's backslash commands.
+    * Redis and the SQL databases may use a setting even if Quorate does not know whether it is safe.
+    """
 
     @property
     def hint(self) -> str:

@@ -3,6 +3,8 @@
 A form holds the revision of the value that it has shown. Version numbers would not be enough, because they start again
 when a key is deleted and created anew. Even revisions can repeat if a new cluster is started at the same address, so
 the form also holds a digest of the value. The write itself is a compare-and-set, so it is safe to repeat.
+
+An edit changes only the value. A key keeps its lease, flags and session, and a znode keeps its ACL.
 """
 
 import hashlib

@@ -1,4 +1,8 @@
-"""The forms that produce a record, create and configure a topic, and reset a group's offsets."""
+"""The forms that produce a record, create and configure a topic, and reset a group's offsets.
+
+A reset shows a preview first, and commits exactly the offsets in the preview. It is rejected if the group has members,
+or has committed other offsets since the preview.
+"""
 
 import re
 from typing import Final, get_args

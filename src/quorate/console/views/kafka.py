@@ -1,4 +1,9 @@
-"""The views of Kafka's topics, records, groups and brokers."""
+"""The views of Kafka's topics, records, groups and brokers.
+
+Kafka has no index for a search by key or value, so a search reads the records, oldest first. It stops after 50 matches,
+100,000 records or three seconds, and offers to continue. It can continue only if the topic has at most about 1,000
+partitions. A larger topic must be searched one partition at a time.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence

@@ -1,5 +1,8 @@
 """The Learn section. It runs ``quorate demo``, which has its own servers, and passes the events to ``player.js``.
 
+A console runs demos only if it may change data or inject faults, as that of ``quorate up`` always may. Under
+``make up``, the installation of a demo's dependencies is logged to ``console.log`` in the data folder.
+
 A playground needs no process, and no state for each page, because each request has all the moves.
 """
 

@@ -1,4 +1,8 @@
-"""The results of a search, and the grouping of its wrong outcomes into one finding for each cause."""
+"""The results of a search, and the grouping of its wrong outcomes into one finding for each cause.
+
+Experiments share a finding if the same statement is to blame, and they damage no other data. Routes share one if the
+same lines send that statement, or if they meet one deletion.
+"""
 
 import re
 from collections.abc import Sequence
@@ -20,12 +24,14 @@ _NO_CAUSE: Final = Cause(Anomaly.FAILED_CHECK, "", "")
 
 
 class Verdict(Enum):
-    """How the search judges an experiment."""
+    """How the search judges an experiment. The docstrings become a table in docs/reference/reports.md."""
 
     PASSED = "passed"
+    """The result equals that of a fault-free run, or a proven tolerance excuses the difference."""
     RECOVERED = "passed after recovery"
     """The data became right only after a restart, or after the clock had moved."""
     ACCEPTED = "accepted"
+    """The scenario's ``accept`` lists the difference."""
     KNOWN = "known"
     """The outcome was wrong or doubtful, but the baseline file lists it."""
     DOUBTFUL = "doubtful"
@@ -37,10 +43,11 @@ class Verdict(Enum):
     WRONG = "wrong"
     """The outcome was wrong. A replay has confirmed either this outcome or another one with the same cause."""
     UNCONFIRMED = "not repeated"
+    """The outcome was wrong once, but a replay has not confirmed it."""
     NOT_TESTED = "not tested"
-    """The fault was not injected, or the requests of a race did not overlap. ``ExperimentOutcome.failure`` says why."""
+    """The fault was not injected, or the requests of a race did not overlap. The outcome's ``failure`` says why."""
     UNDECIDED = "undecided"
-    """The run could not be judged, for example because it never became idle. ``ExperimentOutcome.failure`` says why."""
+    """The run could not be judged, for example because it never became idle. The outcome's ``failure`` says why."""
 
 
 class Severity(IntEnum):

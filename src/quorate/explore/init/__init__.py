@@ -7,4 +7,14 @@
 - ``trial`` runs each step of a scenario once.
 
 Recognizing a project reads its files, but runs nothing.
+
+It finds these things:
+
+- For Django, FastAPI and Flask: the virtual environment or the lock file, the application, Django's or Alembic's
+  migrations, Celery and other workers, and the tests that use a test client.
+- For Spring Boot: the Maven or Gradle module with the application, its database and its context path.
+- For Node.js: the scripts for the build, the start, the migrations and a worker.
+- For Go: the ``main`` package.
+- For all: the servers in the libraries and compose files, SQL files with the tables, migrations and initial data, an
+  OpenAPI document, a HAR file and a Postman collection.
 """

@@ -10,7 +10,7 @@ import tomli_w
 
 @dataclass
 class Draft:
-    """The keys that ``--init`` can fill in. See ``scenario.TEMPLATE`` for their meaning."""
+    """The keys that ``--init`` can fill in. See ``scenario.ScenarioFile`` for their meaning."""
 
     framework: str
     web: str

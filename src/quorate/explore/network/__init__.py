@@ -12,4 +12,15 @@ servers, and all other connections are refused.
 - ``outside`` forwards the connections that the scenario allows.
 
 Both copies of an app have the same ``$WEB`` in their networks, as they do behind a load balancer.
+
+With either mechanism, programs that gain privileges, such as ``sudo`` and the launchers in ``/snap/bin``, work only if
+the search runs as root. For a snap, put its own ``bin`` folder on the ``PATH``. The seccomp filter has further limits:
+
+- A socket call may fail if a signal arrives at that moment. That concerns Python programs that handle frequent signals
+  with ``signal.signal``.
+- UDP works only for DNS, and 32-bit programs cannot run.
+- On Ubuntu, a daemon whose parent has ended cannot use the network, unless an app or ``build`` has started it.
+
+With ``openapi``, the namespaces also put an overlay on the repository. Without root, the apps then cannot rename its
+folders, or write to files of another user or group.
 """

@@ -1,4 +1,7 @@
-"""Keeps the findings of a search beside its recording, so that the next search tries them first."""
+"""Keeps the findings of a search beside its recording, so that the next search tries them first.
+
+That search says which of them are fixed, unless a setting such as ``ignore`` or ``later`` has changed.
+"""
 
 import hashlib
 import json

@@ -42,6 +42,7 @@ class ExperimentKind(ABC):
     rank: int
     """Kinds with a lower rank are tried first."""
     injection: Injection = PAUSE
+    """The fault that the step gets. By default, its request is only paused."""
     at_response: bool = False
     """Whether the fault is injected after the server has executed the request."""
     equivalent_kill: ExperimentKind | None = None

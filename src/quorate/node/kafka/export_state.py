@@ -42,7 +42,8 @@ def require_no_export(root: str) -> None:
     if os.path.isdir(offers := f"{root}/{export_offers.FOLDER}"):
         raise UsageError(
             f"{offers}: {unfinished}. Either program can start afterwards. To cancel the export instead, remove this"
-            " folder on every controller, but only if all of them still have it"
+            " folder on every controller, but only if all of them still have it, and none has a file"
+            f" {kraft_import.FOLDER}/quorate-kafka-export-is-unfinished.*"
         )
 
 

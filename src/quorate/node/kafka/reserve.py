@@ -1,6 +1,9 @@
 """The disk space that a broker sets aside, so that it can start and delete records after its disk has filled up.
 
 Retention itself needs some space: for the recovery of the logs, for checkpoints, and for the metadata log.
+
+The file ``quorate-reserve`` has up to 16 MiB. A node that starts on a full disk releases it, and serves again when
+twice that space is free.
 """
 
 import contextlib

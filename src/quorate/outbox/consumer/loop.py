@@ -211,6 +211,16 @@ class _Loop:
 class Consumer(_Loop):
     """Calls a handler for each event, in a transaction with the inbox, and moves the offset after the commit.
 
+    A function that opens the connection must not use a pool. With Django, the handler runs inside an ``atomic`` block.
+    If a handler commits on another connection through Quorate, Django or SQLAlchemy, and then fails, its event becomes
+    a dead letter at once, and is not retried.
+
+    While the database is unavailable, attempts do not count, and the partition waits. If another event has used up its
+    attempts in the last 30 seconds, an event gets only one, so that an outage does not hold up the partition for each
+    key. If there are very many dead letters, each is retried less often.
+
+    The consumer also works under gevent, and continues OpenTelemetry's trace of the request that added the event.
+
     Args:
         database: A URL, a function that opens a connection of psycopg 3 or PyMySQL, SQLAlchemy's ``Engine`` or
             ``sessionmaker``, or Django's ``connection``.

@@ -2,6 +2,9 @@
 
 Gateways route to the server by that name, and its heartbeats count for self-preservation. Spring Cloud's server is the
 client of one of its service URLs, which replicates to the others. This one uses its own leases, with the same result.
+
+A server does not list itself if ``eureka.client.register-with-eureka`` is false, or if it has no service URL and its
+port is not 8761. In place of a compose file's image, it lists itself only if a setting asks for that.
 """
 
 from collections.abc import Callable

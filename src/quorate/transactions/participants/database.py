@@ -28,6 +28,14 @@ the server refuses direct commits, or Quorate has seen every statement. Otherwis
 
 On the coordinator's PostgreSQL connections, ``with connection:`` leaves the commit to the transaction. If Quorate finds
 a PostgreSQL connection in another transaction when the block ends, it closes that connection.
+
+MariaDB and MySQL refuse a direct commit or rollback, and the transaction can go on. Django, SQLAlchemy and the
+coordinator's PostgreSQL connections refuse ``commit()`` themselves. Otherwise, PostgreSQL refuses a direct commit only
+at ``read committed``, and rolls the branch back. After that, or after a direct rollback, the transaction ends with
+``AbortedError``.
+
+With mysqlclient, one ``ping(True)`` lets every later statement reconnect too. On the coordinator's connections,
+``ping`` never reconnects.
 """
 
 from abc import abstractmethod

@@ -181,6 +181,10 @@ class _BranchState:
 class Kv(Participant):
     """A key-value store as a participant. ``enlist`` returns an ``AsyncKv`` or a ``SyncKv`` for it.
 
+    A transaction can get, put and delete single keys. It cannot use ranges, or keys with a lease. While a branch is
+    prepared, other clients read the old values of its keys, and their writes wait or raise ``LockedError``. A store can
+    hold at most 10,000 prepared transactions.
+
     Args:
         name: The participant's name.
         store: The "host:port" of the store's members, or a client of the same kind (asyncio or blocking) as the

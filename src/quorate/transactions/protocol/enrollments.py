@@ -15,6 +15,9 @@ A register's value is the JSON ``{enrollment: end}``, with Unix seconds, for its
 A copy that was made after an enrollment's extension knows the transactions of that extension, but may lack their
 decisions. It looks exactly like the log of a coordinator that crashed. Only a participant that has committed can reveal
 it.
+
+The log keeps the enrollments of about the last 32,000 coordinator processes. If a branch stays prepared while that many
+new processes start, an operator must resolve it.
 """
 
 import json

@@ -43,6 +43,10 @@ The integration has these limits:
   with ``pool_pre_ping=True``.
 - On MariaDB and MySQL, SQLAlchemy sends its own ``COMMIT`` after the coordinator's. The transaction's timeout does not
   apply to it, so limit it with the driver's ``read_timeout``.
+
+Use ``sync.Coordinator`` with blocking sessions, and ``quorate.transactions.Coordinator`` with asynchronous ones. After
+a session is rolled back or closed, its further statements in the block raise ``AbortedError``. If the decision was to
+commit, the session treats its changes as committed, even if the block ends with an error.
 """
 
 from quorate.common.extras import importing

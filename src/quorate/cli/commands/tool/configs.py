@@ -34,7 +34,7 @@ def _settings(text: str) -> dict[str, str]:
 
 
 def main(words: Sequence[str]) -> int:
-    parser = Parser("kafka-configs")
+    parser = Parser("kafka-configs", description="It works on topics and brokers, and sets users' SCRAM passwords.")
     parser.add_connection(zookeeper=True)
     parser.add_actions("describe", "alter")
     kinds = parser.add_mutually_exclusive_group(required=True)

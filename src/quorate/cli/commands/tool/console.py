@@ -56,7 +56,8 @@ async def _await_topic(client: KafkaClient, name: str) -> None:
 
 
 def producer(words: Sequence[str]) -> int:
-    parser = Parser("kafka-console-producer", allow_abbrev=False)
+    description = "Each line of standard input becomes a record."
+    parser = Parser("kafka-console-producer", description=description, allow_abbrev=False)
     parser.add_connection("--producer.config")
     parser.add_argument("--compression-codec", choices=NAMES, nargs="?", const="gzip", default="none")
     asyncio.run(_produce(_parse(parser, words, "--reader-property", {"parse.key": "false", "key.separator": "\t"})))
@@ -90,7 +91,7 @@ def _offset(text: str) -> str | int:
 
 
 def consumer(words: Sequence[str]) -> int:
-    parser = Parser("kafka-console-consumer", allow_abbrev=False)
+    parser = Parser("kafka-console-consumer", description="It reads one topic, and joins no group.", allow_abbrev=False)
     parser.add_connection("--consumer.config")
     start = parser.add_mutually_exclusive_group()
     start.add_argument("--from-beginning", action="store_true")

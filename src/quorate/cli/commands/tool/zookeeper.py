@@ -49,7 +49,7 @@ def server(words: Sequence[str]) -> int:
 def initialize(words: Sequence[str]) -> int:
     from quorate.node.maintenance import zookeeper_directory
 
-    parser = Parser("zkServer-initialize.sh")
+    parser = Parser("zkServer-initialize.sh", description="It never deletes existing data.")
     parser.add_argument("--configfile", metavar="ZOO.CFG", help="default: the variables of ZooKeeper's images")
     parser.add_argument("--myid", type=int, metavar="ID", help="write the file myid")
     parser.add_argument("--force", action="store_true", help="set existing data aside")

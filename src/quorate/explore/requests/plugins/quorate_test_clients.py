@@ -5,6 +5,8 @@ test that depends on them may fail. Its requests are recorded all the same.
 
 A request keeps its host. If Django's ``ALLOWED_HOSTS`` forbid that host, as with ``testserver``, it gets one that they
 allow.
+
+Django's tests use the app's database. ``TestCase`` commits its data, and the search restores the data after each test.
 """
 
 from __future__ import annotations

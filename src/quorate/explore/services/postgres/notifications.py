@@ -3,7 +3,7 @@
 The server stores no notification, and a client can only listen on channels that it names. So the search reads the
 channels from the statements, functions and rules, and listens before a statement reaches the server. It then gets
 exactly the notifications that were committed. A channel's name may also be computed, so on the search's own servers
-``pg_notify`` sends a copy of each notification to one known channel.
+``pg_notify`` is replaced with a function that also sends a copy of each notification to one known channel.
 
 Job queues notify from triggers, on computed channels, or on channels on which an app listens. They also poll, so such a
 notification is only a ``SIGNAL``.

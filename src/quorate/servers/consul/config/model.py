@@ -159,15 +159,18 @@ class EurekaConfig(NamedTuple):
     """The ``eureka`` block, which Consul does not have."""
 
     listen: Address | None = None
-    """A further address of the HTTP API, so that Eureka's clients can keep their port. It has TLS if HTTPS is on."""
+    """A further address of the HTTP API, such as ``0.0.0.0:8761``, so that Eureka's clients can keep their port.
+
+    It works on a server or a client agent, and uses TLS if the agent serves HTTPS.
+    """
     peers: tuple[str, ...] = ()
-    """The URLs of Netflix Eureka servers that treat this cluster's servers as their peers."""
+    """Further Eureka servers, as in ``["http://10.0.0.9:8761/eureka/"]``. Each must list every Consul server."""
     self_preservation: bool = True
     """Whether a server stops evicting leases while too many heartbeats are missing."""
     eviction_interval: float = 60.0
-    """The seconds between two rounds of eviction."""
+    """The time between two rounds of eviction."""
     safeguards: bool = True
-    """False if lists are cached, as in Eureka (tests/servers/compat/safeguards.md)."""
+    """``false`` [imitates Eureka's stale lists](docs/servers/compatibility.md#safeguards)."""
 
 
 class AgentConfig(NamedTuple):

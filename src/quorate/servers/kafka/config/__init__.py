@@ -9,5 +9,6 @@ generates them. To add support for a setting:
    ``kafka/log/settings.py``, or to ``ReplicationSettings``; ``topic_configs.py`` builds both.
 3. Mark a test of its effect with ``pytest.mark.setting``, and run ``python -m scripts.settings_reference``.
 
-A numeric broker setting that only Quorate has goes into ``QUORATE_NUMERIC_SETTINGS`` in ``server.py`` instead.
+A numeric broker setting that only Quorate has goes into ``QUORATE_NUMERIC_SETTINGS`` in ``server.py`` instead, with
+a ``#:`` comment that describes it in the manual.
 """

@@ -25,17 +25,53 @@ VOLUME_DIR = "/bitnami"
 DATA_DIR = f"{VOLUME_DIR}/kafka/data"
 CONFIG_DIR = "/opt/bitnami/kafka/config"
 
-_OWN = re.compile(
-    r"KAFKA_(CLIENT_(USERS|PASSWORDS|LISTENER_NAME|SASL_MECHANISM)|(INTER_BROKER|CONTROLLER)_(USER|PASSWORD)"
-    r"|CERTIFICATE_PASSWORD|TLS_(TYPE|TRUSTSTORE_FILE|(\w+_)?CLIENT_AUTH)|KRAFT_(CLUSTER_ID|VERSION)|ENABLE_KRAFT"
-    r"|KRAFT_BOOTSTRAP_SCRAM_USERS|INITIAL_CONTROLLERS|SKIP_KRAFT_STORAGE_INIT|MOUNTED_CONF_DIR)(_FILE)?"
+_HARMLESS = ("KAFKA_CLIENT_LISTENER_NAME", "KAFKA_CLIENT_SASL_MECHANISM", "KAFKA_ENABLE_KRAFT")
+"""The variables that are skipped without a warning. The first two configure the image's command-line clients."""
+_NAMES = (
+    #: The cluster id. `CLUSTER_ID` and `KAFKA_CLUSTER_ID` have priority. If a directory has another cluster id, Quorate
+    #: refuses the directory, whereas Bitnami's image ignores the variable.
+    "KAFKA_KRAFT_CLUSTER_ID",
+    #: With `yes`, the node does not format itself.
+    "KAFKA_SKIP_KRAFT_STORAGE_INIT",
+    #: The controllers, each as `ID@HOST:PORT:DIRECTORY-ID`. The directory ids are not used. It also applies with a
+    #: mounted `server.properties` that names no voters.
+    "KAFKA_INITIAL_CONTROLLERS",
+    #: The PLAIN users, and the SCRAM users of a new cluster.
+    "KAFKA_CLIENT_USERS",
+    #: The passwords of those users.
+    "KAFKA_CLIENT_PASSWORDS",
+    #: The user with which brokers log in to each other. Default: `user`.
+    "KAFKA_INTER_BROKER_USER",
+    #: The password of that user.
+    "KAFKA_INTER_BROKER_PASSWORD",
+    #: The user with which nodes log in to controllers. Default: `controller_user`.
+    "KAFKA_CONTROLLER_USER",
+    #: The password of that user.
+    "KAFKA_CONTROLLER_PASSWORD",
+    #: The format of `certs/kafka.keystore.*` and `certs/kafka.truststore.*` in the mounted directory: `JKS` or `PEM`.
+    #: Default: `JKS`.
+    "KAFKA_TLS_TYPE",
+    #: The password of those files.
+    "KAFKA_CERTIFICATE_PASSWORD",
+    #: The path of a truststore to use instead of `certs/kafka.truststore.*`.
+    "KAFKA_TLS_TRUSTSTORE_FILE",
+    #: Sets `ssl.client.auth` for all listeners. Default: `required`.
+    "KAFKA_TLS_CLIENT_AUTH",
+    #: Sets `ssl.client.auth` for one listener.
+    "KAFKA_TLS_<LISTENER>_CLIENT_AUTH",
+    #: The mounted directory. `/opt/bitnami/kafka/config` is searched next. A `server.properties` there is used instead
+    #: of the variables, and a `kafka_jaas.conf` replaces the PLAIN users. Default: `/bitnami/kafka/config`.
+    "KAFKA_MOUNTED_CONF_DIR",
+    #: With `yes`, the SCRAM users are created from the variables above, even if a `server.properties` is mounted.
+    "KAFKA_KRAFT_BOOTSTRAP_SCRAM_USERS",
+    #: It has no effect, and causes a warning.
+    "KAFKA_KRAFT_VERSION",
 )
+_OWN = re.compile("({})(_FILE)?".format("|".join((*_NAMES, *_HARMLESS)).replace("<LISTENER>", r"\w+")))
 """The variables that only Bitnami's image reads.
 
 A variable that ends in ``_FILE`` names a file that holds the value.
 """
-_HARMLESS = ("KAFKA_CLIENT_LISTENER_NAME", "KAFKA_CLIENT_SASL_MECHANISM", "KAFKA_ENABLE_KRAFT")
-"""The variables that are skipped without a warning. The first two configure the image's command-line clients."""
 _ALIASES = {
     "KAFKA_BROKER_PASSWORD": "KAFKA_CLIENT_PASSWORDS",
     "KAFKA_BROKER_USER": "KAFKA_CLIENT_USERS",

@@ -25,7 +25,13 @@ from quorate.servers.kafka.config.static_settings import StaticSettings
 from quorate.servers.kafka.config.supported import IGNORED_PREFIXES, SUPPORTED_SETTINGS, no_effect
 
 METRICS = "quorate.metrics.address"
+"""The address for [Prometheus metrics](docs/reference/metrics.md#kafka)."""
 VALIDATION = "quorate.produce.validation"
+"""With ``headers``, the broker validates only the headers of batches.
+
+That saves CPU time, but lets producers store **malformed records, which stop every consumer of their partition**.
+Default: ``records``.
+"""
 _QUORATE_SETTINGS = (METRICS, VALIDATION, *QUORATE_SWITCHES, *QUORATE_NUMERIC_SETTINGS)
 """The settings that only Quorate has. Apache Kafka ignores them, so both can start from the same file."""
 _LISTENER_PREFIX = "listener.name."

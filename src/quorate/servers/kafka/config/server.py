@@ -11,18 +11,22 @@ from quorate.servers.kafka.config.security import SecurityConfig
 
 PLAINTEXT = "PLAINTEXT"
 SAFEGUARDS = "quorate.safeguards"
-"""Setting this to ``false`` turns off the client protections that Kafka lacks (tests/servers/compat/safeguards.md)."""
+"""``false`` turns off the [safeguards that Kafka lacks](docs/servers/compatibility.md#safeguards), as in tests."""
 ZOOKEEPER_ERRORS = "quorate.zookeeper.errors"
-"""With ``true``, a topic that is being created gets the error code that Kafka returns in ZooKeeper mode.
+"""With ``true``, a request for a topic that is being created gets LEADER_NOT_AVAILABLE, which KafkaJS retries.
 
-A configuration for ZooKeeper mode turns this on implicitly.
+Kafka returns that error in ZooKeeper mode, so a configuration for that mode turns this on implicitly.
 """
 QUORATE_SWITCHES = {SAFEGUARDS: True, ZOOKEEPER_ERRORS: False}
 """The boolean settings that only Quorate has, with their defaults."""
 
 QUORATE_NUMERIC_SETTINGS = {
+    #: The limit on the data that a broker must verify after a crash. Above it, the broker syncs its logs. Each batch
+    #: counts as its size plus 2 KiB.
     "quorate.log.recovery.max.bytes": (2 << 30, 0),
+    #: The [scrubber's](docs/servers/kafka.md#damaged-files) rate for each log directory. 0 turns it off.
     "quorate.log.scrub.bytes.per.second": (4 << 20, 0),
+    #: The pause between the scrubber's passes.
     "quorate.log.scrub.interval.ms": (3_600_000, 1),
 }
 """The numeric settings that only Quorate has, each with its default and its minimum."""

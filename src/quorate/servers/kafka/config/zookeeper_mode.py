@@ -11,6 +11,8 @@ listener, so the settings name one, but ``node.kafka`` never opens it.
   ``broker.id``, it is recognized by its advertised listeners.
 - An empty broker waits while ZooKeeper does not respond. With ``broker.id=1`` and a ZooKeeper host that is unknown or
   ``localhost``, it starts after ``zookeeper.connection.timeout.ms`` (18 s).
+
+``host.name``, ``port``, ``advertised.host.name`` and ``advertised.port`` apply as in Kafka 2.
 """
 
 import re

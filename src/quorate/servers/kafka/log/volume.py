@@ -63,7 +63,11 @@ class Volume:
         self.full = False
         """Whether the broker waits for free space. It then neither replicates records nor compacts them."""
         self.set_aside: set[str] = set()
-        """The paths that were set aside and need the operator's attention, for as long as they exist."""
+        """The paths that were set aside and need the operator's attention, for as long as they exist.
+
+        They make ``quorate status`` fail. Paths that are part of a repair, or that result from a crash, a deletion or
+        a reassignment, do not count.
+        """
         self._failed = failed
         self.indexes: OrderedDict[object, tuple[Any, Any]] = OrderedDict()
         """The cached index entries of recently read segments, least recently used first."""

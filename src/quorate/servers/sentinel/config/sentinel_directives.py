@@ -171,6 +171,7 @@ def _epoch(text: str) -> int:
 
 
 _Reader = Callable[[str], Any]
+# A ``#:`` comment marks a directive that only Quorate has, and describes it in docs/reference/settings.md.
 _GLOBAL: dict[str, tuple[str, _Reader]] = {
     "myid": ("my_id", _id),
     "deny-scripts-reconfig": ("deny_scripts_reconfig", parse_bool),
@@ -180,8 +181,11 @@ _GLOBAL: dict[str, tuple[str, _Reader]] = {
     "announce-port": ("announce_port", port),
     "sentinel-user": ("sentinel_user", str),
     "sentinel-pass": ("sentinel_pass", str),
+    #: The file in which the state is saved, instead of `sentinel.conf`.
     "state-config-file": ("state_config_file", str),
+    #: The port that serves [metrics](docs/reference/metrics.md#sentinel), without authentication. 0 means none.
     "metrics-port": ("metrics_port", port),
+    #: `no` [loses writes as redis-sentinel does](docs/servers/compatibility.md#safeguards), for tests.
     "safeguards": ("safeguards", parse_bool),
 }
 _PER_MASTER: dict[str, tuple[str, _Reader]] = {
@@ -193,11 +197,16 @@ _PER_MASTER: dict[str, tuple[str, _Reader]] = {
     "auth-pass": ("auth_pass", str),
     "auth-user": ("auth_user", str),
     "master-reboot-down-after-period": ("reboot_down_after_ms", _number),
+    #: `yes` [prefers data to availability](docs/servers/sentinel.md#protection-of-data).
     "protect-data": ("protect_data", parse_bool),
+    #: Forgets a replica that is down for this long. 0 means never.
     "forget-replicas-after-milliseconds": ("forget_replicas_after_ms", _number),
+    #: Forgets a sentinel that is down for this long, provided that a majority responds. 0 means never.
     "forget-sentinels-after-milliseconds": ("forget_sentinels_after_ms", _number),
     "config-epoch": ("config_epoch", _epoch),
     "leader-epoch": ("leader_epoch", _epoch),
+    #: The state of a voter in [strict mode](docs/servers/sentinel.md#strict-mode). The sentinel writes this line
+    #: itself.
     "agreement": ("agreement", AgreementState.decode),
 }
 _SCRIPTS = {

@@ -9,7 +9,7 @@ with ``quorate_``, and process metrics have the standard Prometheus names.
 from collections.abc import Iterator
 
 from quorate.common import internal_errors
-from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, labels, process_families, ready_gauge
+from quorate.common.metrics import CONTENT_TYPE, Family, encode, gauge, labelled, labels, process_families, ready_gauge
 from quorate.common.net.http.message import Request, Response, method_not_allowed, not_found
 from quorate.servers.consensus.zab.configuration import PeerType
 from quorate.servers.zookeeper.admin.member_status import MemberStatus
@@ -127,8 +127,8 @@ def _families(view: MemberStatus) -> Iterator[Family]:
         for name, value in gauges(view):
             yield _family(name, "gauge", value)
         zxid = view.last_zxid()
-        yield _family("quorate_zab_epoch", "gauge", zxid >> 32)
-        yield _family("quorate_zab_counter", "gauge", zxid & 0xFFFFFFFF)
+        yield gauge("quorate_zab_epoch", "The epoch of the member's last zxid", zxid >> 32)
+        yield gauge("quorate_zab_counter", "The counter of the member's last zxid", zxid & 0xFFFFFFFF)
     for name, value in stats.counters() + stats.op_counts():
         yield _family(name, "untyped", value)
     for summary in stats.summaries():

@@ -121,6 +121,12 @@ _BITNAMI_STORES = {
     "TRUSTSTORE_PASSWORD": "trustStore.password",
     "TRUSTSTORE_TYPE": "trustStore.type",
 }
+_BITNAMI_TLS = {
+    **{f"ZOO_TLS_CLIENT_{name}": f"ssl.{key}" for name, key in _BITNAMI_STORES.items()},
+    **{f"ZOO_TLS_QUORUM_{name}": f"ssl.quorum.{key}" for name, key in _BITNAMI_STORES.items()},
+    "ZOO_TLS_CLIENT_AUTH": "ssl.clientAuth",
+    "ZOO_TLS_QUORUM_CLIENT_AUTH": "ssl.quorum.clientAuth",
+}
 
 
 def _official(variables: _Variables) -> Iterator[Setting]:
@@ -147,11 +153,7 @@ def _bitnami(variables: _Variables) -> Iterator[Setting]:
     if variables.is_on("ZOO_TLS_CLIENT_ENABLE"):
         yield Setting("secureClientPort", "3181", "ZOO_TLS_CLIENT_ENABLE")
         yield from variables.settings({"ZOO_TLS_PORT_NUMBER": "secureClientPort"})
-    for side, prefix in (("CLIENT", "ssl."), ("QUORUM", "ssl.quorum.")):
-        yield from variables.settings({f"ZOO_TLS_{side}_{name}": prefix + key for name, key in _BITNAMI_STORES.items()})
-    yield from variables.settings(
-        {"ZOO_TLS_CLIENT_AUTH": "ssl.clientAuth", "ZOO_TLS_QUORUM_CLIENT_AUTH": "ssl.quorum.clientAuth"}
-    )
+    yield from variables.settings(_BITNAMI_TLS)
     for position, entry in enumerate(re.findall(r"[^\s,;]+", variables.get("ZOO_SERVERS")), 1):
         address, _, number = entry.partition("::")
         yield Setting(f"server.{number or position}", address, "ZOO_SERVERS")

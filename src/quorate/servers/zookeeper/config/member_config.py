@@ -64,7 +64,7 @@ class MemberConfig(RequestSettings):
     """Whether the member ports accept connections both with and without TLS."""
     members_tls: TlsSettings | None = None
     client_port_listen_backlog: int = -1
-    """The listen backlog; -1 means the operating system's default."""
+    """The listen backlog; -1 means the environment's default."""
     max_client_connections: int = 60
     """The limit per client address; 0 or less means no limit."""
     min_session_timeout: int = -1

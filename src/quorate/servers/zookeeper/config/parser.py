@@ -794,82 +794,163 @@ def _host(parser: _Parser, value: str) -> str:
 
 
 _SUPPORTED: dict[str, _Setter] = {
+    #: The directory for snapshots. It is required.
     "dataDir": _field("data_dir", _Parser.path),
+    #: Whether a start creates missing directories. `false` guards against [empty
+    #: directories](docs/servers/zookeeper.md#empty-directories).
     "datadir.autocreate": _field("create_folders", _Parser.boolean),
+    #: Whether a member with an [empty database](docs/servers/zookeeper.md#empty-directories) may vote without the file
+    #: `initialize`.
     "db.autocreate": _field("create_database", _Parser.boolean),
+    #: The directory for the log. Default: the value of `dataDir`.
     "dataLogDir": _field("data_log_dir", _Parser.path),
+    #: A tick, in milliseconds.
     "tickTime": _field("tick_time", _number(1)),
+    #: The number of ticks that a follower or observer may take to synchronize with the leader. Default: none, and an
+    #: ensemble requires it.
     "initLimit": _field("init_limit_ticks", _number(0)),
+    #: The number of ticks that a follower or observer may take to respond. Default: none, and an ensemble requires it.
     "syncLimit": _field("sync_limit_ticks", _number(0)),
+    #: The number of ticks that a follower or observer may take to connect to the leader. 0 means `initLimit`.
     "connectToLearnerMasterLimit": _field("connect_to_leader_limit_ticks", _number(0)),
+    #: `participant` or `observer`. If the member's `server.N` line differs, that line applies.
     "peerType": _deferred("configured_role", _Parser.peer_type),
+    #: The version of the member list, in hexadecimal.
     "version": _Parser.set_member,
+    #: Whether clients may [change the members](docs/servers/zookeeper.md#changing-the-members).
     "reconfigEnabled": _field("reconfig_enabled", _Parser.strict_boolean),
+    #: This member's own `server.N` value, while the member list lacks it. See [Changing the
+    #: members](docs/servers/zookeeper.md#changing-the-members).
     UNLISTED_KEY: lambda parser, value: None,  # read by finish_unlisted, when the member's id is known
+    #: Whether a `server.N` line may have several quorum and election addresses.
     "multiAddress.enabled": _field("multi_address", _Parser.strict_boolean),
+    #: The election algorithm. Only 3 is supported. Default: `3`.
     "electionAlg": _Parser.set_election_algorithm,
+    #: `false` makes a single server an ensemble.
     "standaloneEnabled": _field("standalone_enabled", _Parser.strict_boolean),
+    #: Whether to listen for members on every interface.
     "quorumListenOnAllIPs": _field("quorum_listen_on_all_ips", _Parser.strict_boolean),
+    #: The retries of the election port, one per second, before the member exits with status 75. In Kubernetes, where a
+    #: host name may not resolve at first, set 0 to retry without a limit. Default: `3`.
     "electionPortBindRetry": _Parser.set_bind_retries,
+    #: The file that holds the `server.N`, `group.G` and `weight.N` lines instead of zoo.cfg.
     "dynamicConfigFile": _deferred("dynamic_file", _text),
+    #: The port for clients.
     "clientPort": _deferred("client_port", lambda parser, value: parser.port(value, 0)),
+    #: The address of `clientPort`. Default: all addresses.
     "clientPortAddress": _deferred("client_host", _host),
+    #: The port for [clients with TLS](docs/servers/zookeeper.md#tls).
     "secureClientPort": _deferred("secure_port", lambda parser, value: parser.port(value, 0)),
+    #: The address of `secureClientPort`. Default: all addresses.
     "secureClientPortAddress": _deferred("secure_host", _host),
+    #: Whether members connect to each other with [TLS](docs/servers/zookeeper.md#tls).
     "sslQuorum": _field("ssl_quorum", _Parser.strict_boolean),
+    #: Whether the ports for members accept connections both with and without TLS.
     "portUnification": _field("quorum_port_unification", _Parser.strict_boolean),
+    #: Whether `clientPort` also accepts clients with TLS.
     "client.portUnification": _field("port_unification", _Parser.boolean),
+    #: A certificate subject that bypasses all ACLs.
     "X509AuthenticationProvider.superUser": _field("x509_super_user", lambda parser, value: value or None),
+    #: The number of connections that may wait to be accepted. With -1, Quorate uses 4096.
     "clientPortListenBacklog": _field("client_port_listen_backlog", _number(-_INT_MAX)),
+    #: The connection limit of each client address. 0 means no limit.
     "maxClientCnxns": _field("max_client_connections", _number(-_INT_MAX)),
+    #: The shortest session timeout, in milliseconds. -1 means 2 ticks.
     "minSessionTimeout": _field("min_session_timeout", _Parser.session_bound),
+    #: The longest session timeout, in milliseconds. -1 means 20 ticks.
     "maxSessionTimeout": _field("max_session_timeout", _Parser.session_bound),
+    #: Only the client's own member knows a new session, so it costs no transaction. Set this key on every member. Such
+    #: a session expires when its client moves or its member takes part in an election, and its first read may miss
+    #: recent writes.
     "localSessionsEnabled": _field("local_sessions", _Parser.strict_boolean),
+    #: Whether a local session becomes global when it creates an ephemeral node. Otherwise, it cannot own one.
     "localSessionsUpgradingEnabled": _field("upgrade_local_sessions", _Parser.strict_boolean),
+    #: With `localSessionsEnabled=true`, a member without a quorum serves reads to clients that allow read-only mode.
+    #: The data may be stale, but it is always committed, unlike Apache's.
     "readonlymode.enabled": _field("read_only_mode_enabled", _Parser.boolean),
+    #: The longest request, in bytes.
     "jute.maxbuffer": _property("max_buffer", 1024),
+    #: The number of outstanding requests above which clients are throttled.
     "globalOutstandingLimit": _property("global_outstanding_limit", 1),
+    #: Whether a leader accepts clients. Default: `yes`.
     "leaderServes": _field("leader_serves", lambda parser, value: parser.yes(value, otherwise=True)),
+    #: The enabled four-letter words, or `*`. `srvr` is always enabled. Default: `srvr`.
     "4lw.commands.whitelist": _Parser.set_four_letter_words,
+    #: The number of transactions that triggers a snapshot.
     "snapCount": _property("snap_count", 2),
+    #: The size of the log, in KiB, that triggers a snapshot. Default: 196608, or more for a large tree.
     "snapSizeLimitInKb": _property("snap_size_limit", -_LONG_MAX, _LONG_MAX, unit=1024),
+    #: `true` lets a member start if it has a log but no snapshot.
     "snapshot.trust.empty": _field("trust_empty_snapshot", _Parser.boolean),
+    #: The compression of snapshots: `gz` or `snappy`.
     "snapshot.compression.method": _Parser.set_snapshot_compression,
+    #: The KiB by which a log file grows.
     "preAllocSize": _property("preallocate", 0, 1 << 30, unit=1024, read=parse_int),
+    #: The number of snapshots that a purge keeps.
     "autopurge.snapRetainCount": _field(
         "purge_snapshots_kept",
         lambda parser, value: parser.at_least(parser.integer(value, -_INT_MAX), _MIN_SNAPSHOTS_KEPT),
     ),
+    #: The hours between purges, or a time with a unit, such as `30m`. **With 0, old files accumulate.** Default: `0`.
     "autopurge.purgeInterval": _Parser.set_purge_interval,
+    #: The transactions that are kept in memory for followers and observers that reconnect.
     "commitLogCount": _property("commit_log_count", _MIN_COMMIT_LOG, read=parse_int),
+    #: **With `no`, a machine's crash loses acknowledged writes.** Default: `yes`.
     "forceSync": _field("force_sync", lambda parser, value: parser.yes(value, otherwise=True)),
+    #: A disk sync that takes longer than this is logged.
     "fsync.warningthresholdms": _property("fsync_warning_threshold", 0, _LONG_MAX),
+    #: Whether members compare digests of the tree.
     "digest.enabled": _field("digest_enabled", _Parser.boolean),
+    #: Enables TTL nodes.
     "extendedTypesEnabled": _field("extended_types_enabled", _Parser.boolean),
+    #: Enforces hard quotas.
     "enforceQuota": _field("enforce_quota", _Parser.boolean),
+    #: `false` lists children [unsorted](docs/servers/compatibility.md#safeguards).
     "quorate.safeguards": _field("safeguards", _Parser.boolean),
+    #: `yes` disables ACLs. Default: `no`.
     "skipACL": _field("skip_acl", lambda parser, value: parser.yes(value, otherwise=False)),
+    #: The `user:digest` that bypasses ACLs.
     "DigestAuthenticationProvider.superDigest": _Parser.set_super_digest,
+    #: How often empty container znodes are removed.
     "znode.container.checkIntervalMs": _property("container_check_interval", 1),
+    #: How long a container that never had a child is kept.
     "znode.container.maxNeverUsedIntervalMs": _property("container_never_used_ms", 0, _LONG_MAX),
+    #: The limit on the reads in one `multiRead`.
     "multiRead.maxOps": _property("multi_read_max_ops", -_INT_MAX),
+    #: The size limit of the response to a `multiRead`.
     "multiRead.maxResponseBytes": _property("multi_read_max_bytes", -_LONG_MAX, _LONG_MAX),
+    #: Runs the admin server, with its [privileged commands](docs/servers/zookeeper.md#privileged-admin-commands).
+    #: Default: `false`.
     "admin.enableServer": _Parser.set_admin_enabled,
+    #: Whether the command `snapshot` is enabled.
     "admin.snapshot.enabled": _field("admin_snapshot", _Parser.boolean),
+    #: Whether the command `restore` is enabled.
     "admin.restore.enabled": _field("admin_restore", _Parser.boolean),
+    #: The minimum time between two calls of `snapshot`, or two calls of `restore`. Default: 300 for `snapshot`, 300000
+    #: for `restore`.
     "admin.rateLimiterIntervalInMS": _property("admin_rate_limit", 0, read=parse_int),
+    #: Whether the admin server accepts only HTTPS. It uses the `ssl.quorum.…` keys.
     "admin.forceHttps": _field("admin_https", _Parser.boolean),
+    #: Whether the admin server accepts both HTTP and HTTPS.
     "admin.portUnification": _field("admin_port_unification", _Parser.boolean),
+    #: Whether the admin server's HTTPS clients need a certificate.
     "admin.needClientAuth": _field("admin_client_auth", _Parser.boolean),
+    #: The address of the admin server.
     "admin.serverAddress": _deferred("admin_host", _host),
+    #: The port of the admin server. Default: `8080`.
     "admin.serverPort": _Parser.set_admin_port,
+    #: The path of the admin server's commands. Default: `/commands`.
     "admin.commandURL": _Parser.set_command_url,
+    #: The milliseconds after which the admin server closes an idle connection.
     "admin.idleTimeout": _property("admin_idle_timeout", -_INT_MAX),
+    #: `org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider` opens a port for metrics.
     "metricsProvider.className": _deferred("metrics_provider", _text),
+    #: The address of the port for metrics.
     "metricsProvider.httpHost": _deferred("metrics_host", _host),
+    #: The port for metrics.
     "metricsProvider.httpPort": _deferred("metrics_port", lambda parser, value: value),
 }
-"""The setter of each supported key."""
+"""The setter of each supported key. scripts/settings_reference.py copies the ``#:`` comments into the manual."""
 
 KEYS = frozenset(
     [*UNSUPPORTED, *_SUPPORTED, *sasl.KEYS, *[key for kind in _TLS for key in (*kind.supported, *kind.unsupported)]]

@@ -18,20 +18,33 @@ SASL_PROVIDER: Final = "org.apache.zookeeper.server.auth.SASLAuthenticationProvi
 
 _KAFKA_MODULES: Final = ("security.plain.PlainLoginModule", "security.scram.ScramLoginModule")
 FILE: Final = "java.security.auth.login.config"
+"""The JAAS file, which only the member should be able to read."""
 ENABLED: Final = "quorum.auth.enableSasl"
+"""Whether the member accepts SASL authentication from other members. Default: ``false``."""
 _SERVER_REQUIRES: Final = "quorum.auth.serverRequireSasl"
+"""Whether incoming connections from members must authenticate. Default: ``false``."""
 _LEARNER_REQUIRES: Final = "quorum.auth.learnerRequireSasl"
+"""Whether the member authenticates on its outgoing connections. Default: ``false``."""
 _SECTION: Final = "sasl.serverconfig"
+"""The section of the JAAS file that lists the user names and passwords for clients. Default: ``Server``."""
 _SUPER_PASSWORD: Final = "SASLAuthenticationProvider.superPassword"
+"""The password of the user ``super``, instead of the JAAS file's."""
 _SUPER_USER: Final = "superUser"
+"""A user that bypasses all ACLs. ``superUser.N`` names further ones."""
 _KEEP_FAILED: Final = "allowSaslFailedClients"
+"""Whether a client that fails authentication stays connected, without an identity. Default: ``false``."""
 _REQUIRE_SASL: Final = "sessionRequireClientSASLAuth"
+"""Whether clients must log in by SASL before anything else. Default: ``false``."""
 _REQUIRE: Final = "enforce.auth.enabled"
+"""Whether clients need an identity of one of ``enforce.auth.schemes`` before anything else. Default: ``false``."""
 _REQUIRED_SCHEMES: Final = "enforce.auth.schemes"
+"""The schemes for ``enforce.auth.enabled``, such as ``sasl,digest,x509``."""
 MEMBER_KEYS: Final = (
     _SERVER_REQUIRES,
     _LEARNER_REQUIRES,
+    #: The section of the JAAS file with the users that other members log in as. Default: `QuorumServer`.
     "quorum.auth.server.saslLoginContext",
+    #: The section of the JAAS file with which this member logs in. Default: `QuorumLearner`.
     "quorum.auth.learner.saslLoginContext",
 )
 CLIENT_KEYS: Final = (_SECTION, _SUPER_PASSWORD, _KEEP_FAILED)

@@ -22,13 +22,43 @@ from quorate.common.security.tls_settings import (
 )
 
 _NAMES = (
-    "keyStore.location", "keyStore.password", "keyStore.passwordPath", "keyStore.type",
-    "trustStore.location", "trustStore.password", "trustStore.passwordPath", "trustStore.type",
-    "clientAuth", "protocol", "enabledProtocols", "ciphersuites",
-)  # fmt: skip
+    #: The path of the key store. It is required.
+    "keyStore.location",
+    #: The password of the key store, and of the key in it.
+    "keyStore.password",
+    #: A file that holds that password instead.
+    "keyStore.passwordPath",
+    #: `PEM`, `JKS` or `PKCS12`. For `PKCS12`, install Quorate with the [`standard` extra](docs/install.md#extras).
+    #: Default: by the file's extension.
+    "keyStore.type",
+    #: The path of the trust store. It is required, except for clients with `ssl.clientAuth=none`.
+    "trustStore.location",
+    #: The password of the trust store.
+    "trustStore.password",
+    #: A file that holds that password instead.
+    "trustStore.passwordPath",
+    #: `PEM`, `JKS` or `PKCS12`. Default: by the file's extension.
+    "trustStore.type",
+    #: Whether clients present a certificate: `need`, `want` or `none`. Default: `need`.
+    "clientAuth",
+    #: The offered protocol version, if `enabledProtocols` is not set.
+    "protocol",
+    #: The offered protocol versions. Older ones are never offered. Default: `TLSv1.2,TLSv1.3`.
+    "enabledProtocols",
+    #: The cipher suites, by their Java names. If you set a list without `TLS_AES_256_GCM_SHA384`, TLS 1.3 is not
+    #: offered. Default: OpenSSL's.
+    "ciphersuites",
+)
+_MEMBER_NAMES = (
+    #: Whether a member checks the host name in the certificate of a member that it connects to. `false` also turns off
+    #: the next check. Default: `true`.
+    "hostnameVerification",
+    #: Whether the certificate of a connecting member must name the host of a member. Default: `true`.
+    "clientHostnameVerification",
+)
 CLIENTS, MEMBERS = "ssl.", "ssl.quorum."
 CLIENT_KEYS = frozenset([CLIENTS + name for name in _NAMES])
-MEMBER_KEYS = frozenset([MEMBERS + name for name in (*_NAMES, "hostnameVerification", "clientHostnameVerification")])
+MEMBER_KEYS = frozenset([MEMBERS + name for name in (*_NAMES, *_MEMBER_NAMES)])
 
 _KINDS = {".jks": JKS, ".pem": PEM, ".p12": PKCS12}
 _CLIENT_AUTH = {"": REQUIRED, "need": REQUIRED, "want": OPTIONAL, "none": NONE}
