@@ -72,6 +72,7 @@ nav:
       - search/scenario.md
       - search/method.md
       - search/limits.md
+      - search/public-projects.md
   - Test:
       - testing/python.md
       - testing/run.md
@@ -109,6 +110,9 @@ nav:
       - reference/command-line.md
       - reference/commands.md
       - reference/settings.md
+      - reference/metrics.md
+      - reference/scenario.md
+      - reference/tolerances.md
       - reference/reports.md
       - Python API:
           - reference/api/index.md

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
+// consume returns at the first error. If you call it again, it continues from the last committed offset.
 func consume(ctx context.Context, db *pgxpool.Pool, brokers []string) error {
 	client, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ConsumerGroup("shipping"),
 		kgo.ConsumeTopics("outbox.event.order"), kgo.DisableAutoCommit())
