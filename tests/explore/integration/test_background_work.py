@@ -90,9 +90,9 @@ def test_skipped_silence_waits_for_a_child_with_the_real_clock(tmp_path: Path) -
 
 BLOCKING_WORKER = """
 import os, time, redis
-keys, due = redis.from_url(os.environ["REDIS_URL"], socket_timeout=1.5), None
+keys, due = redis.from_url(os.environ["REDIS_URL"], socket_timeout=4.5), None
 while True:
-    if keys.brpop("jobs", 1):
+    if keys.brpop("jobs", 3):
         due = time.monotonic() + 2
     elif due and time.monotonic() > due:
         due = None

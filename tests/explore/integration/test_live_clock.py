@@ -78,18 +78,19 @@ def test_the_timer_of_a_server_fires_only_on_request(library: ClockLibrary, is_f
     if is_forked:  # The fork server starts without the variables of a cluster.
         del environment["QUORATE_CLOCK"]
         code = f"import os; os.fork() and (os.wait(), os._exit(0)); {code}"
+    shifted_days = 10_000  # The skips go on while the server is stalled, but cannot add up to this within TIMEOUT_S.
     command = [sys.executable, "-uc", f"{code}; time.sleep({DAY}); print(time.time())"]
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True, process_group=0) as server:
         try:
             assert server.stdout is not None
             server.stdout.readline()
-            clocks.shift(["app"], 10 * DAY, fires_timers=True)
+            clocks.shift(["app"], shifted_days * DAY, fires_timers=True)
             assert clocks.skip(2 * DAY) == 2 * DAY
             assert not select.select([server.stdout], [], [], 0.2)[0]
             days_ahead = (float(skip_until_output(clocks, server, fires_servers_timers=True)) - time.time()) / DAY
         finally:
             os.killpg(server.pid, signal.SIGKILL)
-    assert (days_ahead < 10) is is_forked  # Only the databases follow a shift.
+    assert (days_ahead < shifted_days) is is_forked  # Only the databases follow a shift.
     assert not clocks.has_hidden_timer
 
 

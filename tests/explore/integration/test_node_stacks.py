@@ -27,7 +27,7 @@ from quorate.explore.stacks.sockets import Ports
 from quorate.faults.policy import Exchange, FaultPolicy
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.compat
+pytestmark = [pytest.mark.compat, pytest.mark.usefixtures("patient_locator")]
 
 PROGRAMS = Path(__file__).with_name("node_drivers")
 PACKAGES = ROOT / ".deps/node-drivers/node_modules"

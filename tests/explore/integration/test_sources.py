@@ -1,7 +1,10 @@
 """Requests come from in-process tests, an OpenAPI document or a HAR file, and ``--init`` finds them."""
 
 import json
+import re
 import shutil
+import sys
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +12,7 @@ import pytest
 from tests.explore.support.scenarios import QUICK, explore
 from tests.support.databases import path_with_postgres, why_no_postgres
 from tests.support.processes import ROOT
+from tests.support.snippets import snippet
 
 pytestmark = pytest.mark.slow
 
@@ -140,7 +144,7 @@ def api_scenario(folder: Path, keys: str) -> Path:
 
 def write_project(folder: Path, files: dict[str, str]) -> Path:
     for name, text in files.items():
-        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text)
     return folder / "explore.toml"
 
@@ -218,6 +222,20 @@ def test_django_tests_share_the_temporary_database_and_never_use_the_developers(
     scenario.write_text(scenario.read_text().replace('SHOP_DB_ENGINE = "postgres"', "").replace("schema =", "# "))
     (tmp_path / "conftest.py").write_text("import pytest\n@pytest.fixture(scope='session')\ndef django_db_setup(): 0")
     assert "(sqlite) is not one of the search's servers" in explore(scenario, 3, "--init", "--yes")
+
+
+@pytest.mark.soak
+@pytest.mark.skipif(bool(why_no_postgres()), reason="needs PostgreSQL")
+def test_the_django_scenario_of_the_manual(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", path_with_postgres())
+    files = {name.replace("tests/tests", "shop/tests/test_users"): text for name, text in DJANGO_PROJECT.items()}
+    files["settings.py"] = re.sub(r"if os.getenv.*\n.*\nelse:\n +", "", files["settings.py"])
+    scenario = write_project(tmp_path, files | {"pytest.ini": "[pytest]\nDJANGO_SETTINGS_MODULE = settings"})
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    assert "The scenario works" in explore(scenario, 0, "--init", "--yes")
+    shown = tomllib.loads(snippet("search/first-search.md", "manage.py", "toml"))
+    assert tomllib.loads(scenario.read_text()) == shown | {"env": {}}
+    assert "postgres UPDATE auth_user" in explore(scenario, 0, "--jobs=1")
 
 
 def test_the_trial_fails_with_the_responses_if_most_routes_write_nothing(tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ from quorate.explore.stacks.project import SourceFiles
 from quorate.explore.stacks.sockets import Ports
 from quorate.faults.request import Request
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_locator")]
 
 START = """import asyncio, os, sys, threading, redis, redis.asyncio
 URL = f"redis://127.0.0.1:{sys.argv[1]}?socket_timeout=600"

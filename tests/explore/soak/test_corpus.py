@@ -3,9 +3,6 @@
 Each finding is also kept as a test, which must fail on the bug and pass on the fix.
 """
 
-import os
-import shlex
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -13,24 +10,13 @@ from pathlib import Path
 import pytest
 from tests.explore.support.corpus import CORPUS, copy_of
 from tests.explore.support.scenarios import EXPECTED_FINDINGS, doubts_of, explore, findings_of
-from tests.support.databases import MariaDB
 from tests.support.processes import PACKAGES, ROOT
 
 PROGRAMS = {("corpus", name): CORPUS for name in EXPECTED_FINDINGS["corpus"]}
 PROGRAMS |= {("recipes", name): ROOT / "examples/recipes" for name in EXPECTED_FINDINGS["recipes"] if "/" in name}
 PROGRAMS |= {("examples", name): ROOT / "examples" for name in EXPECTED_FINDINGS["examples"]}
 
-pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("mysql_on_path")]
-
-
-@pytest.fixture(autouse=True)
-def mysql_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Provide the command ``mysql`` for the schemas. The tests' MySQL has no client, so MariaDB's is used."""
-    if not shutil.which("mysql"):
-        (tmp_path / "bin").mkdir()
-        (tmp_path / "bin/mysql").write_text(f'#!/bin/sh\nexec {shlex.quote(MariaDB.program("mariadb"))} "$@"\n')
-        (tmp_path / "bin/mysql").chmod(0o755)
-        monkeypatch.setenv("PATH", str(tmp_path / "bin"), prepend=os.pathsep)
+pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("mysql_on_path", "mysql_client")]
 
 
 @pytest.mark.timeout(3600)

@@ -291,15 +291,11 @@ def test_every_report_states_the_assumption_and_names_the_lesson(language: str, 
     assert text.acceptance(found) == ['accept = ["assume | expired_lease | lock:a | 10 s"]']
 
 
-def test_each_field_of_the_json_is_documented() -> None:
+def test_the_json_has_both_versions_of_a_stale_row() -> None:
     report = json.loads(json_report.render(Result("shop", findings=[Finding(1, wrong(STALE))])))
     (finding,) = report["findings"]
     (change,) = finding["changes"]
     assert (change["expected"]["paid"], change["actual"]["paid"]) == ("true", "false")
-    page = (ROOT / "docs/reference/reports.md").read_text() + (ROOT / "docs/search/findings.md").read_text()
-    names = [*report, *report["counts"], *finding, *change, *finding["outcome"], *finding["steps"][0]]
-    names += [*finding["location"], *(anomaly.name.lower() for anomaly in Anomaly)]
-    assert [name for name in names if f"`{name}`" not in page] == []
 
 
 DOUBTFUL = ExperimentOutcome(

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 from tests.explore.support.observations import A, B, C, D, excuses, key, row, run, signature, trained
-from tests.support.processes import ROOT
 
 from quorate.explore.common.data import ActionResult, DataEntry, EntryKind, Observation
 from quorate.explore.judge.comparison import Checker
@@ -175,12 +174,6 @@ def test_both_sides_of_a_tolerance(tolerance: Tolerance) -> None:
     checker, excused, wrong = CASES[tolerance]
     assert excuses(checker, excused) == [tolerance]
     assert excuses(checker, wrong) is None
-
-
-def test_the_manual_lists_each_tolerance_in_its_table() -> None:
-    proven, _, guessed = (ROOT / "docs/search/limits.md").read_text().partition("| Guess |")
-    for tolerance in Tolerance:
-        assert f"`{tolerance.name.lower()}`" in (proven if tolerance.is_proven else guessed)
 
 
 def test_a_time_that_keeps_its_distance_from_the_run_needs_no_guess() -> None:

@@ -17,6 +17,8 @@ TRANSACTION_TIMEOUT = 60.0
 """The timeout for transactions that must not expire. The default of 5 s is too short on a loaded machine."""
 INNODB_SECONDS = 0.15
 """The pause between reads of InnoDB's transaction and lock tables, which refresh only after 0.1 s without a read."""
+INTERNAL_SECONDS = 5.0
+"""The time within which a transaction of the server itself ends, even on a loaded machine."""
 
 
 class Bank:
@@ -75,10 +77,14 @@ class Bank:
         found = [str(name) for (name,) in self.pg_run("select gid from pg_prepared_xacts")]
         found += [repr(gtrid + qualifier) for _, gtrid, qualifier in self.mariadb.xids()]
         known = self._detached()
-        if known:
-            # The list may be stale.
+        # The list may be stale. It also has the server's internal transactions, which end, whereas a lost branch stays.
+        deadline = time.monotonic() + (0 if found else INTERNAL_SECONDS)
+        while known:
+            is_last_read = time.monotonic() >= deadline
             time.sleep(INNODB_SECONDS)
             known = self._detached()
+            if is_last_read:
+                break
         return found + known
 
     def _detached(self) -> list[str]:
@@ -126,7 +132,6 @@ class Bank:
         Args:
             moved: the amount that must have moved from PostgreSQL to MariaDB.
         """
-        # The server's internal transactions are short-lived, whereas a lost branch stays.
         until(lambda: not self.prepared(), "nothing is prepared", 5.0)
         self.assert_no_locks()
         pg, my = self.sums()

@@ -23,10 +23,9 @@ def documented() -> dict[str, set[str]]:
     """Option names by kind, as :func:`normalized` spells them."""
     settings = (DOCS / "reference/settings.md").read_text()
     zookeeper = settings.partition("### Supported ZooKeeper settings")[2].partition("\n#")[0]
-    sentinel = settings.partition("\n## Sentinel\n")[2].partition("\n#")[0]
     by_hand = re.findall(r'name == "([\w-]+)"', Path(sentinel_directives.__file__).read_text())
     return {
-        "zoo.cfg": {*_first_column(zookeeper), *tls.MEMBER_KEYS},
+        "zoo.cfg": {*_first_column(zookeeper), *tls.MEMBER_KEYS, "server.N", "group.G", "weight.N", "superUser.N"},
         "server.properties": {
             *SUPPORTED_SETTINGS,
             *security.TLS,
@@ -37,9 +36,7 @@ def documented() -> dict[str, set[str]]:
         },
         "topic": {name for name, each in definitions.topic().items() if has_effect(each)},
         "sentinel.conf": {
-            *[name for name in _first_column(sentinel) if "…" not in name and not name.startswith("-")],
-            *directives._SUPPORTED,
-            *directives._SUPPORTED_TLS,
+            *directives.KNOWN - directives._ACCEPTED - {"sentinel"},
             *[
                 f"sentinel {name}"
                 for name in (*sentinel_directives._GLOBAL, *sentinel_directives._PER_MASTER, *by_hand)

@@ -355,6 +355,8 @@ def test_recovery_waits_for_a_busy_prepared_branch(bank: Bank, decisions: Memory
         gtid = coordinator.engine.new_gtid(30)
         coordinator.engine.log.decide(DecisionRecord(gtid, Decision.ABORT, [], time.time(), "the test", "it says so"))
         setting("set synchronous_standby_names = 'nobody'", "nobody")
+        # Sessions wait for a standby only after the checkpointer has read the setting too.
+        bank.pg_run("checkpoint")
         statements = ["begin", PG_OUT, f"prepare transaction '{gtid.text}/orders'"]
         with bank.pg() as preparing:
             thread = threading.Thread(target=lambda: [preparing.execute(one.encode()) for one in statements])

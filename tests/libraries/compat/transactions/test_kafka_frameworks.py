@@ -47,7 +47,7 @@ def test_first_documentation_example(shop: Shop, monkeypatch: pytest.MonkeyPatch
     assert (shop.rows(), shop.events()) == (["apples"], ['{"amount": 3}'])
 
 
-def test_documentation_example_with_a_session(shop: Shop, coordinator: Coordinator, engine: Engine) -> None:
+def test_an_orm_object_and_an_event_commit_together(shop: Shop, coordinator: Coordinator, engine: Engine) -> None:
     class Base(DeclarativeBase):
         """The registry of the model."""
 
@@ -55,9 +55,9 @@ def test_documentation_example_with_a_session(shop: Shop, coordinator: Coordinat
         __tablename__ = shop.name
         item: Mapped[str] = mapped_column(primary_key=True)
 
-    names = {"Session": Session, "Order": Order, "engine": engine, "coordinator": coordinator, "events": "events"}
-    program = snippets.snippet("fix/transactions-participants.md", "tx.enlist(session)")
-    exec(program.replace('"orders"', repr(shop.name)), names)
+    with Session(engine) as session, coordinator.transaction() as tx:
+        tx.enlist(session).add(Order(item="apples"))
+        tx.enlist("events").send(shop.name, b"apples")
     assert shop.rows() == shop.events() == ["apples"]
 
 

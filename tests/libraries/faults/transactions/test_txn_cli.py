@@ -13,6 +13,7 @@ import psycopg
 import pymysql
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from scripts import metrics_reference
 from tests.libraries.support.bank import INNODB_SECONDS, Bank, until
 from tests.libraries.support.bank_fixtures import only_mariadb
 from tests.libraries.support.deadlines import SLACK
@@ -271,8 +272,8 @@ def test_describe_omits_waiters_of_other_transactions(cli: TxnCli) -> None:
 
 
 def test_sweep_resolves_decided_and_expired_transactions(cli: TxnCli) -> None:
-    committed = cli.crash_transaction("before", "orders: commit", account=1, timeout=0.5)
-    undecided = cli.crash_transaction("before", "log: decide", account=2, timeout=0.5)
+    committed = cli.crash_transaction("before", "orders: commit", account=1)
+    undecided = cli.crash_transaction("before", "log: decide", account=2)
     young = cli.crash_transaction("before", "log: decide", account=3, timeout=600)
     reports: list[Any] = []
 
@@ -318,7 +319,7 @@ def test_reports_that_need_an_operator() -> None:
 
 
 def test_heuristic_outcome_is_detected_and_acknowledged(cli: TxnCli) -> None:
-    gtid = cli.crash_transaction("before", "orders: commit", account=5, timeout=0.5)
+    gtid = cli.crash_transaction("before", "orders: commit", account=5)
     cli.bank.pg_run(f"rollback prepared '{gtid}/orders'")
     assert "prepared" in cli.error_of("resolve", gtid, "--acknowledge", "--reason", "mended")
 
@@ -525,10 +526,10 @@ class ServeProcess:
 
 
 def test_serve_recovers_without_a_coordinator(cli: TxnCli) -> None:
-    committed = cli.crash_transaction("before", "orders: commit", account=1, timeout=0.5)
-    undecided = cli.crash_transaction("before", "log: decide", account=2, timeout=0.5)
+    committed = cli.crash_transaction("before", "orders: commit", account=1)
+    undecided = cli.crash_transaction("before", "log: decide", account=2)
     young = cli.crash_transaction("before", "log: decide", account=3, timeout=600)
-    mine = cli.crash_transaction("before", "orders: commit", account=4, timeout=0.5)
+    mine = cli.crash_transaction("before", "orders: commit", account=4)
     cli.bank.pg_run(f"rollback prepared '{mine}/orders'")
     cli.write(sweep_every=0.2)
     served = ServeProcess(cli)
@@ -551,6 +552,8 @@ def test_serve_recovers_without_a_coordinator(cli: TxnCli) -> None:
         assert values["oldest_prepared_age_transactions", "orders"] >= 1
         assert (values["lost_branches", "stock"], values["prepared_branches", "stock"]) == (0, 1)
         assert values["heuristic_total", "orders"] == 1
+        exported = metrics_reference.families(served.get("/metrics")[1])
+        assert exported.keys() == metrics_reference.documented(metrics_reference.COORDINATOR)
         health = json.loads(served.get("/health")[1])
         assert (health["healthy"], health["error"], health["in_doubt"], health["unresolved"]) == (True, None, 2, 1)
         assert served.get("/else")[0] == 404

@@ -17,6 +17,7 @@ import pymysql
 import pytest
 from psycopg.rows import dict_row
 from psycopg.types.string import TextLoader
+from pymysql.constants import ER
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import ON_MYSQL, why_no_postgres
@@ -60,7 +61,12 @@ def kill_connections(bank: Bank) -> None:
     for (thread,) in bank.my_run(
         "select id from information_schema.processlist where id <> connection_id() and user = 'tester'"
     ):
-        bank.my_run(f"kill {thread}")
+        # The list may include a session that its client has closed already, and that has ended since.
+        try:
+            bank.my_run(f"kill {thread}")
+        except pymysql.OperationalError as error:
+            if error.args[0] != ER.NO_SUCH_THREAD:
+                raise
 
 
 def test_connections_closed_by_the_server_fail_no_transaction(bank: Bank, decisions: MemoryLog) -> None:
@@ -593,8 +599,13 @@ def test_pool_timeout_reports_max_open(bank: Bank, decisions: MemoryLog) -> None
     with Coordinator(decisions, [orders], sweep_every=None) as coordinator:
         with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
             tx.enlist("orders")
-            with outside(), pytest.raises(AbortedError, match=r"orders: all 1 connections are in use \(max_open = 1\)"):
-                coordinator.transaction(timeout=0.2).enlist("orders")
+            # On a busy machine, the time can be up before the wait for a connection begins.
+            for timeout in (0.2, 2, 20):
+                with outside(), pytest.raises(AbortedError) as raised:
+                    coordinator.transaction(timeout).enlist("orders")
+                if "the time is up" not in str(raised.value):
+                    break
+            raised.match(r"orders: all 1 connections are in use \(max_open = 1\)")
         with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
             tx.enlist("orders").execute("select 1")
 

@@ -316,6 +316,25 @@ def test_invalid_record_is_reported_and_does_not_hide_the_others(bank: Bank) -> 
 
 
 @pytest.mark.slow
+def test_a_transaction_with_an_invalid_record_waits_until_the_record_is_back(bank: Bank) -> None:
+    with coordinator_in(bank, "stock") as stalled, coordinator_in(bank, "stock") as recovering:
+        tx = stalled.transaction()
+        move(tx)
+        finish = decide_only(tx)
+        try:
+            own = f"gtid = '{tx.gtid}'"
+            ((record,),) = bank.my_run(f"select hex(record) from quorate_decisions where {own}")
+            bank.my_run(f"update quorate_decisions set record = '{{}}' where {own}")
+            assert recovering.sweep().unreadable
+            assert bank.prepared()
+            bank.my_run(f"update quorate_decisions set record = unhex('{record}') where {own}")
+            until(lambda: not recovering.sweep().unreadable and not bank.prepared(), "the recovery")
+        finally:
+            finish()
+    bank.check(moved=7)
+
+
+@pytest.mark.slow
 def test_restart_does_not_turn_a_known_heuristic_commit_into_a_loss(bank: Bank) -> None:
     with coordinator_in(bank, "orders") as coordinator:
         coordinator.sweep()
@@ -600,6 +619,7 @@ def test_the_documented_example(bank: Bank, capsys: pytest.CaptureFixture[str]) 
         .replace("timeout=5", "timeout=60")
     )
     exec(program, {})
-    assert capsys.readouterr().out.startswith("committed\n")
+    state, _, orders = capsys.readouterr().out.splitlines()  # The error's text depends on the server.
+    assert (state, orders) == ("committed", "[('apples', 3)]")
     assert bank.pg_run("select * from orders") == [("apples", 3)]
     assert bank.my_run("select amount from stock") == [(7,)]

@@ -16,12 +16,12 @@ import pytest
 import uvicorn
 from anyio.to_thread import current_default_thread_limiter
 from fastapi import Depends, FastAPI, HTTPException
+from fastapi.testclient import TestClient
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.unit.transactions.memory import MemoryLog
-from tests.support import snippets
 from tests.support.processes import ROOT
 
 from quorate.errors import UsageError
@@ -85,9 +85,9 @@ def test_tutorial_with_more_requests_than_threads(bank: Bank, monkeypatch: pytes
         assert set(bank.pg_run("select id, name from hero")) == created
         assert bank.my_run("select amount from capes") == [(0,)]
         bank.my_run("update capes set amount = 2")
-        exec(snippets.snippet("fix/transactions-frameworks.md", "def test_create_hero"), names)
-        for _ in range(2):
-            names["test_create_hero"]()
+        for _ in range(2):  # The lifespan starts the coordinator again, as it does for each of a user's tests.
+            with TestClient(names["app"]) as restarted:
+                assert restarted.post("/heroes/", json={"name": "Deadpond"}).status_code == 200
     finally:
         names["engine"].dispose()
         bank.pg_run("drop table hero")

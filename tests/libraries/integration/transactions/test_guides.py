@@ -1,6 +1,6 @@
 """The examples in docs/fix/transactions*.md that use the reader's own databases. Only their addresses are replaced."""
 
-import shlex
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from tests.support.commands import Commands
 from tests.support.databases import MariaDB, Postgres, XaServer, why_no_mariadb, why_no_postgres
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
-from tests.support.snippets import snippet
+from tests.support.snippets import DOCS, snippet
 
 from quorate.testing import crash_coordinator
 from quorate.transactions.sync import Coordinator
@@ -54,11 +54,6 @@ def transfer(config: Path, watch: Any) -> None:
         tx.enlist("stock").cursor().execute("update accounts set balance = balance + 1 where id = 3")
 
 
-def commands_of(mark: str) -> list[list[str]]:
-    """Return the arguments of each ``quorate`` command in a transcript."""
-    return [shlex.split(line)[2:] for line in snippet(OPERATING, mark, "text").splitlines() if line.startswith("$ ")]
-
-
 def test_an_operator_resolves_a_stuck_transaction(bank: Bank, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config, quorate = tmp_path / "transactions.toml", Commands()
     (tmp_path / "stock.password").touch(0o600)
@@ -73,14 +68,14 @@ def test_an_operator_resolves_a_stuck_transaction(bank: Bank, tmp_path: Path, mo
         crash_coordinator(transfer, config, after="stock: prepare")
         monkeypatch.chdir(tmp_path)
         monkeypatch.setenv("QUORATE_TXN", str(config))
-        (doctor,) = commands_of("txn doctor")
-        verdicts = snippet(OPERATING, "txn doctor", "text").partition("…\n")[2]
-        assert verdicts in quorate.output(*doctor).decode()
+        verdicts = quorate.output("txn", "doctor").decode()
+        assert "safe     crash:       no committed branch is lost" in verdicts
+        assert "unsafe   failover:    committed branches may be lost" in verdicts
 
         _, (gtid, *_) = quorate.rows("txn", "list")
-        output = b"".join(quorate.output(*argv[:2], gtid, *argv[3:]) for argv in commands_of("txn describe")).decode()
-    varying = ("$", "transaction", "began", "deadline")
-    for line in snippet(OPERATING, "txn describe", "text").splitlines():
-        if not line.startswith(varying):
-            assert line.removesuffix("…") in output
+        described = quorate.output("txn", "describe", gtid).decode()
+        for line in "decision     undecided", "stock      prepared", "locks at stock: ":
+            assert line in described
+        (abort,) = re.findall(r"`quorate (txn resolve ID --abort.*?)`", (DOCS / OPERATING).read_text(encoding="utf-8"))
+        assert b"stock        rolled back" in quorate.output(*abort.replace("ID", gtid).split())
     bank.check(moved=0)

@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
-from functools import partial
 from typing import Any
 
 import pytest
@@ -542,9 +541,12 @@ def test_a_sweep_leaves_a_running_commit_to_its_own_process() -> None:
         finish()
 
 
-def test_the_documented_participant(kv: Client, cluster: KvService) -> None:
+def test_a_participant_with_addresses_is_enlisted_by_its_name(kv: Client, cluster: KvService) -> None:
     kv.put("apples", b"7")
-    code = snippets.snippet("fix/transactions-participants.md", 'Kv("inventory"')
-    names = {"Coordinator": partial(Coordinator, timeout=TRANSACTION_TIMEOUT), "Kv": Kv, "orders": MemoryLog()}
-    exec(code.replace("10.0.0.1:7002,10.0.0.2:7002", cluster.hosts), names)
+    with (
+        Coordinator(MemoryLog(), [Kv("inventory", cluster.hosts)], timeout=TRANSACTION_TIMEOUT) as co,
+        co.transaction() as tx,
+    ):
+        inventory = tx.enlist("inventory")
+        inventory.put("apples", b"%d" % (int(inventory.get("apples")) - 1))
     assert values(kv, "apples") == [b"6"]

@@ -8,7 +8,6 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.libraries.unit.transactions.memory import MemoryLog
-from tests.support import snippets
 from tests.support.limits import TIMEOUT_S
 
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
@@ -30,14 +29,11 @@ def test_notify_after_commit(bank: Bank, decisions: MemoryLog) -> None:
         Coordinator(decisions, [orders, stock], timeout=TRANSACTION_TIMEOUT) as coordinator,
     ):
         listener.execute("listen orders")
-        snippets.run(
-            "fix/transactions.md",
-            "notify orders",
-            coordinator=coordinator,
-            orders=orders,
-            stock=stock,
-            listeners=listeners,
-        )
+        with coordinator.transaction() as tx:
+            tx.enlist(orders).execute("insert into orders values ('pears', 2)")
+            with tx.enlist(stock).cursor() as cursor:
+                cursor.execute("update stock set amount = amount - 2 where item = 'pears'")
+            tx.on_commit(lambda: listeners.execute("notify orders, 'pears'"))
         assert [notification.payload for notification in listener.notifies(timeout=TIMEOUT_S, stop_after=1)] == [
             "pears"
         ]

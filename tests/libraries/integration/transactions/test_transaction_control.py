@@ -304,8 +304,15 @@ def test_the_timeout_ends_a_wait_for_a_table_of_mysql(bank: Bank, decisions: Mem
             tx.enlist("stock")  # This connects, so that the short timeout below covers only the wait.
         holder.cursor().execute("lock tables accounts write")
         tx = coordinator.transaction(timeout=2)
+        try:
+            connection = tx.enlist("stock")
+        except AbortedError:
+            # On a busy machine, the time can be up before the branch has begun.
+            tx.rollback()
+            tx = coordinator.transaction(timeout=20)
+            connection = tx.enlist("stock")
         with pytest.raises(pymysql.OperationalError, match="Lock wait timeout"):
-            tx.enlist("stock").cursor().execute(MY_IN)
+            connection.cursor().execute(MY_IN)
         tx.rollback()
 
 

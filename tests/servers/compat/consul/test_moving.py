@@ -1,6 +1,7 @@
 """Follows "Moving from Consul" in docs/servers/consul.md, from a cluster of Consul's agents to ours and back."""
 
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -16,6 +17,7 @@ from tests.support.certificates import issue
 from tests.support.consul_agents import CONSUL, QUORATE, Agent, Agents, Reply
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports, wait_until
+from tests.support.snippets import snippet
 
 pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")
 
@@ -24,15 +26,24 @@ LEGACY = "legacy-secret"
 COPY = [sys.executable, str(ROOT / "examples" / "copy_consul.py")]
 
 
-def run(server: Agent, command: list[str], stdin: str = "", **environment: str) -> str:
+def run(server: Agent, command: list[str], **environment: str) -> str:
     """Run a command until it succeeds, because a cluster that has just formed may still change its leader."""
     variables = os.environ | {"CONSUL_HTTP_ADDR": server.http, "CONSUL_HTTP_TOKEN": MANAGEMENT} | environment
     deadline = time.monotonic() + TIMEOUT_S
     while True:
-        ended = subprocess.run(command, input=stdin, env=variables, capture_output=True, text=True, check=False)
+        ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
         if ended.returncode == 0:
             return ended.stdout
         assert time.monotonic() < deadline, f"{command}: {ended.stderr}"
+
+
+def run_step(server: Agent, mark: str) -> None:
+    """Run a listing of the page in the server's folder."""
+    folder = server.data_dir.parent
+    shutil.copy(COPY[1], folder)
+    script = snippet("servers/consul.md", mark, "sh").replace("…", MANAGEMENT)
+    path = os.pathsep.join((os.path.dirname(sys.executable), os.path.dirname(consul.program()), os.environ["PATH"]))
+    run(server, ["env", "-C", str(folder), "bash", "-e", "-c", script], PATH=path)
 
 
 def settled(agent: Agent, method: str, target: str, body: object = None, token: str | None = None) -> Reply:
@@ -96,16 +107,15 @@ def populate(server: Agent, client: Agent) -> None:
 def move(servers: list[Agent], client: Agent, program: list[str], folder: str) -> None:
     """Run the documented steps. ``folder`` is where the servers that stop keep the cluster's data."""
     first = servers[0]
-    keys, rest = run(first, [consul.program(), "kv", "export"]), run(first, [*COPY, "export"])
+    run_step(first, "consul kv export")
     for agent in (client, *servers):
         agent.stop()
         agent.command = [*program, *agent.command[agent.command.index("agent") :]]
     for server in servers:
         (server.data_dir / folder).rename(server.data_dir / f"{folder}.old")
     start_servers(servers)
-    run(first, [*COPY, "import"], rest)
-    run(first, [*COPY, "import"], rest)
-    run(first, [consul.program(), "kv", "import", "-"], keys)
+    run_step(first, "consul kv import")
+    run_step(first, "consul kv import")  # An import can be repeated.
     client.start()
     client.wait_for_catalog()
 

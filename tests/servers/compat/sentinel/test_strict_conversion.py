@@ -7,6 +7,7 @@ import redis
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, STRICT_RULES, VALKEY, DataServer, Fleet, why_no
+from tests.support.snippets import snippet
 
 from lab.simulation.sentinel.persistence import SENTINEL_PASSWORD
 from quorate.clients.sentinel import execute_confirmed
@@ -23,8 +24,9 @@ def test_running_servers_are_converted_and_get_another_replica(tmp_path: Path) -
         for server in fleet.servers:
             for name, rules in STRICT_RULES.items():
                 server.execute("ACL", "SETUSER", name, *rules.split())
-        login = ("auth-user", "quorate-sentinel", "auth-pass", SENTINEL_PASSWORD)
-        sentinel.execute("SENTINEL", "SET", MASTER_NAME, *login, "consistency", "strict")
+        values = {"NAME": MASTER_NAME, "PASSWORD": SENTINEL_PASSWORD}
+        command = snippet("servers/sentinel.md", "SENTINEL SET NAME auth-user", "text")
+        sentinel.execute(*[values.get(word, word) for word in command.split()])
         wait_until(lambda: sentinel.log().count("+in-sync") == 2, TIMEOUT_S, "both servers are in the set")
 
         users = {f"user {name}": rules for name, rules in STRICT_RULES.items()}

@@ -1,18 +1,15 @@
-"""The Prometheus and Grafana files in deploy/ use only metrics that running servers export."""
+"""The manual lists the metrics of running servers, and the Prometheus and Grafana files in deploy/ use only those."""
 
 import json
 import re
 import shutil
 import subprocess
-import urllib.request
 from pathlib import Path
 
 import pytest
-from tests.support.clusters import running_cluster, zookeeper_spec
+from scripts import metrics_reference
 from tests.support.limits import TIMEOUT_S
-from tests.support.processes import ROOT, free_ports
-
-from quorate.testing import Sentinel
+from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -31,22 +28,22 @@ def names_in(expression: str) -> set[str]:
     return {name for name in re.findall(r"\b[a-z_:][a-z0-9_:]*\b(?! *\()", bare) if name not in WORDS}
 
 
-def names_at(port: int) -> set[str]:
-    """Return the metric names exported at ``port``, including those without samples."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
-        text = response.read().decode()
-    return set(re.findall(r"^(?:# TYPE )?([a-z_:][a-z0-9_:]*)", text, re.MULTILINE))
+@pytest.fixture(scope="module")
+def scrapes() -> dict[str, str]:
+    return metrics_reference.scrape_servers()
 
 
 @pytest.fixture(scope="module")
-def shown() -> set[str]:
-    (sentinel_port,) = free_ports(1)
-    sentinel = Sentinel(config={"metrics-port": sentinel_port})
-    # A standalone server does not export the leader's metrics.
-    with running_cluster(zookeeper=zookeeper_spec(3), kv=1, sentinel=sentinel, kafka=1) as cluster:
-        admin, store = cluster.zookeeper.leader.ports["admin"], cluster.kv[1].ports["http"]
-        ports = (admin, store, sentinel_port, cluster.kafka[1].ports["metrics"])
-        return {name for port in ports for name in names_at(port)}
+def shown(scrapes: dict[str, str]) -> set[str]:
+    """The exported names, including those without samples."""
+    return set(re.findall(r"^(?:# TYPE )?([a-z_:][a-z0-9_:]*)", "".join(scrapes.values()), re.MULTILINE))
+
+
+def test_the_list_of_metrics_is_current(scrapes: dict[str, str]) -> None:
+    committed = metrics_reference.PAGE.read_text(encoding="utf-8").splitlines()
+    assert committed == metrics_reference.page(scrapes).splitlines(), "run python -m scripts.metrics_reference"
+    for scrape in scrapes.values():
+        assert len(metrics_reference.families(scrape)) == scrape.count("# TYPE ")
 
 
 def test_alerts_use_existing_metrics(shown: set[str]) -> None:

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 import redis
 from tests.support.limits import TIMEOUT_S
-from tests.support.processes import ROOT, wait_until
-from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, VALKEY, DataServer, Fleet
+from tests.support.processes import wait_until
+from tests.support.redis import MASTER_NAME, OURS, REDIS, REDIS_8, STRICT, VALKEY, DataServer, Fleet, SentinelNode
+from tests.support.snippets import snippet
 
 from quorate.clients.sentinel import execute_confirmed
 
@@ -30,19 +31,33 @@ def test_server_that_any_client_can_replicate_is_reported(kind: str, tmp_path: P
         assert fleet.servers[0].execute("ACL", "GETUSER", "quorate-replica")[2:4] == ["passwords", []]
 
 
-def test_documented_users_keep_the_password_required(kind: str, tmp_path: Path) -> None:
-    users = dict(re.findall(r"^    (user \S+) (.*)$", (ROOT / "docs/servers/sentinel.md").read_text(), re.MULTILINE))
-    assert "user default" in users
-    server = DataServer(tmp_path / "server", kind, settings={"requirepass": "CLIENT_PASSWORD", **users})
-    server.start(wait=False)
+def test_documented_set_up_works_and_keeps_the_password_required(kind: str, tmp_path: Path) -> None:
+    users = dict(re.findall(r"(user \S+) (.*)", snippet("servers/sentinel.md", "user default on", "text")))
+    settings = {"requirepass": "CLIENT_PASSWORD", **users}
+    master = DataServer(tmp_path / "master", kind, settings=settings)
+    replica = DataServer(tmp_path / "replica", kind, settings=settings, master=master.address)
+    lines = snippet("servers/sentinel.md", "sentinel known-replica", "text")
+    assert "10.0.0.12 6379" in lines
+    lines = lines.replace("10.0.0.12 6379", f"{replica.host} {replica.port}")
+    monitor = f"sentinel monitor {MASTER_NAME} {master.host} {master.port} 1"
+    sentinel = SentinelNode(tmp_path / "sentinel", OURS, [monitor, *lines.splitlines()])
     try:
-        wait_until(lambda: "Ready to accept connections" in server.log(), TIMEOUT_S, "the server listens")
+        master.start(wait=False)
+        replica.start(wait=False)
+        wait_until(
+            lambda: all("Ready to accept connections" in server.log() for server in (master, replica)),
+            TIMEOUT_S,
+            "the servers listen",
+        )
+        sentinel.start()
+        wait_until(lambda: sentinel.log().count("+in-sync") >= 2, TIMEOUT_S, "both servers are in the set")
         with pytest.raises(redis.AuthenticationError):
-            server.execute("GET", "key")
-        with server.client(password="CLIENT_PASSWORD") as connection:
+            master.execute("GET", "key")
+        with master.client(password="CLIENT_PASSWORD") as connection:
             assert connection.set("key", "value")
     finally:
-        server.kill()
+        for node in (sentinel, replica, master):
+            node.kill()
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ down-after-milliseconds is long unless a test needs a timeout, so that a stalled
 """
 
 import os
+import shlex
 from collections.abc import Callable
 from itertools import permutations
 from pathlib import Path
@@ -13,6 +14,7 @@ import redis
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, VALKEY, DataServer, Fleet
+from tests.support.snippets import snippet
 
 pytestmark = pytest.mark.parametrize(
     "kind",
@@ -55,6 +57,13 @@ def until_attached(fleet: Fleet) -> DataServer:
     return fleet.master()
 
 
+def documented_commands(mark: str) -> list[list[str]]:
+    """Return the commands of a listing in sentinel.md, for servers that had no credentials."""
+    values = {"NAME": MASTER_NAME, "USER": "", "PASSWORD": ""}
+    lines = snippet("servers/sentinel.md", mark, "text").strip().splitlines()
+    return [[values.get(word, word) for word in shlex.split(line)] for line in lines]
+
+
 def test_documented_upgrade_and_return_to_the_default_mode(kind: str, tmp_path: Path) -> None:
     """The servers have no persistence, so the procedure alone keeps the data."""
     with Fleet(tmp_path, [STRICT], 2, kind, down_after_ms=NEVER_MS) as fleet:
@@ -76,16 +85,11 @@ def test_documented_upgrade_and_return_to_the_default_mode(kind: str, tmp_path: 
             master = until_attached(fleet)
         assert [server.execute("GET", "key") for server in fleet.servers] == ["value"] * 3
 
-        sentinel.execute("SENTINEL", "SET", MASTER_NAME, "consistency", "default", "auth-user", "", "auth-pass", "")
-        for server in fleet.servers:
-            server.execute("ACL", "SETUSER", "default", "+psync", "+sync", "+config|rewrite", "+acl|save")
-        for server in fleet.servers:
-            server.execute("CONFIG", "SET", "masteruser", "", "masterauth", "", "cluster-announce-hostname", "")
-            server.execute("CONFIG", "SET", "repl-backlog-ttl", 3600, "repl-backlog-size", "1mb")
-            server.execute("CLIENT", "UNPAUSE")
-        for server in fleet.servers:
-            server.execute("ACL", "DELUSER", "quorate-replica", "quorate-sentinel")
-            server.execute("CONFIG", "REWRITE")
+        (switch,) = documented_commands("consistency default")
+        sentinel.execute(*switch)
+        for command in documented_commands("ACL DELUSER"):
+            for server in fleet.servers:
+                server.execute(*command)
         assert not any("quorate-" in node.config.read_text().replace(str(node.folder), "") for node in fleet.servers)
         assert "quorate-sentinel" not in sentinel.config.read_text()
         replica = next(server for server in fleet.servers if server is not master)

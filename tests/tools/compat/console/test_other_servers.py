@@ -17,6 +17,7 @@ from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
+from tests.support.snippets import snippet
 
 from quorate.cluster.inspection.kafka import KafkaClient, NewRecord
 from quorate.console.query import url
@@ -74,7 +75,10 @@ def test_the_original_servers_with_acls(page: Page, tmp_path: Path) -> None:
         brokers.serving()
         asyncio.run(produce(brokers.bootstrap))
 
-        addresses = ["--kafka", brokers.bootstrap, "--zookeeper", ensemble.addresses]
+        program, command, *shown = snippet("console.md", "--kafka", "sh").split()
+        assert (program, command) == ("quorate", "ui")
+        ours = {"127.0.0.1:9092": brokers.bootstrap, "127.0.0.1:2181": ensemble.addresses}
+        addresses = [word if word.startswith("--") else ours[word] for word in shown]
         addresses += ["--consul", consul.http, "--sentinel", f"127.0.0.1:{sentinel.port}"]
         znode = url("zookeeper", path="/private")
         with Ui(*addresses) as ui:

@@ -5,6 +5,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,6 +19,7 @@ from dns.query import udp
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports, wait_until
 from tests.support.project import copy_project
+from tests.support.snippets import DOCS
 
 from quorate.common.extras import GROUPS
 from quorate.demos import MECHANISMS
@@ -39,6 +41,12 @@ def link_or_copy(source: str, target: str) -> None:
         os.link(source, target)
     except OSError:
         shutil.copy2(source, target)
+
+
+def documented(page: str, program: str, clone: str) -> list[str]:
+    """Return the command with which the page installs Quorate."""
+    (line,) = re.findall(rf"^    ({program} install .*)", (DOCS / page).read_text(encoding="utf-8"), re.MULTILINE)
+    return [word.replace("PATH/TO/CLONE", clone) for word in shlex.split(line, comments=True)]
 
 
 class Installation:
@@ -63,7 +71,9 @@ class Installation:
             "PIP_COMPILE": "0",
         }
         self.run(str(self.conda / "bin/python"), "-m", "venv", "venv")
-        self.run("pip", "install", "./clone[test]")
+        self.run(*documented("install.md", "pip", "./clone"))
+        self.base_packages = [line.partition("==")[0] for line in self.run("pip", "list", "--format=freeze").split()]
+        self.run(*documented("testing/python.md", "pip", "./clone"))
 
     def run(self, *command: str, **variables: str) -> str:
         """Run a command that must succeed, and return its standard output."""
@@ -101,8 +111,22 @@ def test_every_service_works(installed: Installation) -> None:
 
 
 def test_only_the_extras_require_packages(installed: Installation) -> None:
+    assert installed.base_packages == ["pip", "quorate-server"]
     code = "from importlib.metadata import requires; print(*requires('quorate-server'), sep='\\n')"
     assert all("extra ==" in line for line in installed.run("python", "-c", code).splitlines())
+
+
+@pytest.mark.soak
+def test_pipx_installs_the_command(tmp_path: Path) -> None:
+    """This test needs a package index, because the folder of wheels lacks pipx and some packages of ``standard``."""
+    copy_project(tmp_path / "clone")
+    subprocess.run([sys.executable, "-m", "pip", "install", "--target", tmp_path / "tools", "pipx"], check=True)
+    folders = {f"PIPX_{name}": str(tmp_path / name) for name in ("HOME", "BIN_DIR", "MAN_DIR")}
+    environment = {**os.environ, **folders, "PYTHONPATH": str(tmp_path / "tools")}
+    command = documented("install.md", "pipx", str(tmp_path / "clone"))
+    subprocess.run([sys.executable, "-m", *command], env=environment, check=True)
+    with_kafka = [f"{tmp_path}/BIN_DIR/quorate", "run", "--nodes", "1", "--", "printenv", "KAFKA_BOOTSTRAP_SERVERS"]
+    assert subprocess.check_output(with_kafka, text=True, timeout=TIMEOUT_S).startswith("127.0.0.1:")
 
 
 def test_without_a_compiler_the_sources_run(installed: Installation) -> None:

@@ -131,6 +131,7 @@ def test_failed_tests(tmp_path: Path) -> None:
 def test_documented_examples_with_xdist(tmp_path: Path) -> None:
     pages = "".join(page.read_text() for page in sorted((ROOT / "docs/testing").glob("*.md")))
     examples = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", pages, re.DOTALL)
+    examples += [(path.name, path.read_text()) for path in (ROOT / "examples/testing/python").glob("*.py")]
     for name, code in examples:
         (tmp_path / name).write_text(code)
     code = "".join(code for _, code in examples)

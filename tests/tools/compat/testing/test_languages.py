@@ -134,7 +134,7 @@ def test_the_cluster_is_removed_after_sigkill(example: Example) -> None:
 @pytest.mark.parametrize("language", ["java", "go"])
 def test_the_search_finds_what_the_page_shows(example: Example) -> None:
     mark = f"$ {PROGRAMS[example.language]} "
-    command, *shown = snippet("testing/run.md", mark, "text").removeprefix("$ ").splitlines()
+    command, *shown = snippet("../examples/testing/README.md", mark, "text").removeprefix("$ ").splitlines()
     output = example.run(command, status=1)
     assert all(line in output for line in shown), output  # The title may go on with a function.
     example.run("quorate explore")

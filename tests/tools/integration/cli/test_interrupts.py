@@ -6,10 +6,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 from tests.support.kv_cluster import format_store
 from tests.support.limits import TIMEOUT_S
-from tests.support.processes import free_ports
+from tests.support.processes import free_ports, wait_until
 
 from quorate.cli.interrupts import INTERRUPTED
 
@@ -73,6 +74,8 @@ def test_sigint_stops_command_blocked_on_input(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "lab", "check", str(pipe), "--model", "register"]
     # Opening the FIFO blocks until the program has opened the other end.
     with subprocess.Popen(command) as process, pipe.open("wb"):
+        # If a signal arrives just before a read, Python handles it only afterwards.
+        wait_until(lambda: psutil.Process(process.pid).status() == psutil.STATUS_SLEEPING, TIMEOUT_S, "the read")
         process.send_signal(signal.SIGINT)
         assert process.wait(TIMEOUT_S) == INTERRUPTED
 

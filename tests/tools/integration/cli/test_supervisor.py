@@ -104,7 +104,8 @@ def test_member_that_served_is_always_restarted_at_once(start: Callable[..., Pla
         platform.wait_output(
             r"member/\d was killed by SIGKILL and starts again at once; its log ends with: serving\n", times
         )
-        platform.wait_output(r"a test: 2 of 2 serve", times + 1)
+        # A member that stalls causes further tables, so only one that follows this kill counts.
+        platform.wait_output(r"(?s)was killed by SIGKILL.*?a test: 2 of 2 serve", times)
         known |= {member.pid for member in platform.members()}
         assert len(known) == 2 + times
     last = platform.members()

@@ -126,6 +126,8 @@ def test_elected_master_survives_restart(tmp_path: Path) -> None:
         old = master()
         with client_of(*old, TIMEOUT_S) as connection:
             connection.set("kept", "across a failover and a restart")
+            # Replication is asynchronous, and the sentinel may promote either replica.
+            assert connection.wait(2, TIMEOUT_S * 1000) == 2
         # The failover is refused until the sentinel has discovered a replica.
         wait_until(lambda: accepted(sentinel, "SENTINEL", "FAILOVER", "mymaster"), TIMEOUT_S, "the failover begins")
         wait_until(lambda: master() != old, TIMEOUT_S, "the failover ends")
@@ -180,7 +182,8 @@ def test_custom_service_needs_only_a_table_entry_and_a_process(
         with connection:
             connection.sendall(b"?")
             assert connection.recv(100) == b"hello"
-        words = [sys.executable, program, "status", *(("--cacert", trusted, "--wait", "50") if tls else ()), *addresses]
+        options = ("--cacert", trusted, "--wait", "50") if tls else (f"--timeout={TIMEOUT_S}",)
+        words = [sys.executable, program, "status", *options, *addresses]
         done = subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT_S)
         assert [line.split() for line in done.stdout.splitlines()] == [
             ["MEMBER", "ROLE", "SAYS"],
@@ -277,7 +280,7 @@ def test_zookeeper_keeps_data_across_restart(up: Callable[..., Up], tmp_path: Pa
 def test_every_member_reports_its_status(up: Callable[..., Up], tmp_path: Path) -> None:
     running = up("--data-dir", str(tmp_path / "data"))
     addresses = running.addresses()
-    words = [sys.executable, "-m", "quorate", "status"]
+    words = [sys.executable, "-m", "quorate", "status", f"--timeout={TIMEOUT_S}"]
     done = subprocess.run([*words, *addresses], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (done.returncode, done.stderr) == (0, "")
     rows = [line.split() for line in done.stdout.splitlines()[1:]]

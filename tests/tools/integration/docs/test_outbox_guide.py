@@ -1,4 +1,4 @@
-"""The code blocks of docs/fix/outbox.md run as they are, and its metrics are those of a real relay."""
+"""The code blocks of docs/fix/outbox.md run as they are, and a real relay has the documented metrics."""
 
 import os
 import re
@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 import psycopg
 import pytest
+from scripts import metrics_reference
 from tests.support import snippets
 from tests.support.clusters import running_cluster
 from tests.support.databases import Postgres, why_no_postgres
@@ -62,7 +63,7 @@ def test_the_quick_start_ships_each_order_once(server: Postgres, monkeypatch: py
             with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
                 exported = set(re.findall(r"(?m)^quorate_\w+", response.read().decode()))
         assert (first.key, first.value, dict(first.headers)["type"]) == (b"17", b'{"item": "apples"}', b"created")
-        assert set(re.findall(r"(?m)^\| `(quorate_\w+)` \|", (snippets.DOCS / PAGE).read_text())) == exported
+        assert metrics_reference.documented(metrics_reference.RELAY) == exported
         assert set(re.findall(r"quorate_outbox\w+", (ROOT / "deploy/prometheus/alerts.yml").read_text())) <= exported
 
         cluster.kafka.produce(topic, first.value, key=first.key, headers=dict(first.headers))

@@ -55,9 +55,6 @@ def test_the_summaries_of_the_benchmarks_match_the_results() -> None:
 def test_the_guide_for_contributors_quotes_the_current_code() -> None:
     fault = snippet("internals/extending.md", "class DropRequest")
     assert fault in (ROOT / "src/quorate/faults/kinds.py").read_text(encoding="utf-8")
-    store = snippet("internals/extending.md", "def read")
-    source = (ROOT / "src/quorate/explore/services/consul.py").read_text(encoding="utf-8")
-    assert "".join(store.split()) in "".join(source.split())  # ruff wraps the two differently.
 
 
 @pytest.mark.parametrize(

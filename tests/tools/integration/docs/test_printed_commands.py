@@ -9,7 +9,7 @@ from itertools import takewhile
 from pathlib import Path
 
 import pytest
-from tests.support.snippets import DOCS
+from tests.support.snippets import DOCS, snippet
 
 from quorate.cli.commands import parser_of
 from quorate.explore.scenario import load
@@ -40,3 +40,10 @@ def test_the_scenarios_load(page: str, tmp_path: Path) -> None:
     for text in scenarios:
         (tmp_path / "explore.toml").write_text(text, encoding="utf-8")
         assert load(tmp_path / "explore.toml").apps
+
+
+def test_the_scenario_with_actions_is_a_recipe_and_takes_the_harmless_differences(tmp_path: Path) -> None:
+    scenario = snippet("search/scenario.md", "[actions]", "toml")
+    assert scenario == (DOCS.parent / "examples/recipes/sql_stale_row_saved.toml").read_text(encoding="utf-8")
+    (tmp_path / "explore.toml").write_text(snippet("search/scenario.md", "accept =", "toml") + scenario)
+    assert load(tmp_path / "explore.toml").accept

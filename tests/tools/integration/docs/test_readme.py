@@ -150,6 +150,9 @@ def test_the_search_finds_both_bugs_of_the_shop_and_none_in_the_cure() -> None:
 def test_the_search_of_the_tutorial() -> None:
     output, shown = run_transcript("$ quorate explore", ROOT, "tutorial.md")
     assert set(shown) <= set(output.splitlines()), output
+    fixed = indented_after(GETTING_STARTED.read_text(), "finds no bug:\n")
+    path = os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))
+    subprocess.run(["sh", "-c", fixed], cwd=ROOT, env={**os.environ, "PATH": path}, check=True, timeout=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("page", ["../README.md", "../README.zh-CN.md", "tutorial.md", "tutorial.zh-CN.md"])

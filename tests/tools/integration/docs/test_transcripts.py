@@ -107,15 +107,24 @@ def test_traffic_finds_the_bug(tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(1200)
 def test_traffic_accepts_the_fix(tmp_path: Path) -> None:
     reader = Reader("search/requests.md", tmp_path)
     search, check_fix = reader.transcripts
     reader.run(search, status=1)
+    reports, _, keep, kept_test = Reader("search/ci.md", tmp_path).transcripts
+    reader.run(reports, status=1)
+    assert {report.suffix for report in tmp_path.glob("report.*")} == {".html", ".xml", ".sarif", ".json"}
+    Reader("reference/reports.md", tmp_path).run_all()
+    reader.run(keep)
+    reader.run(kept_test, status=1)
 
     app, fix = tmp_path / "likes.py", snippet("search/requests.md", "likes = likes + 1")
     app.write_text(re.sub(r"\[likes\] = .*\n.*\n", fix, app.read_text()))
-    shutil.rmtree(tmp_path / "tests")  # The recording replaces the tests.
+    tests = (tmp_path / "tests").rename(tmp_path / "away")  # The recording replaces the tests.
     reader.run(check_fix)
+    tests.rename(tmp_path / "tests")
+    reader.run(kept_test)
 
 
 @pytest.mark.soak
@@ -124,15 +133,16 @@ def test_traffic_in_ci_passes_with_a_known_finding(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reader = Reader("search/requests.md", tmp_path)
-    (update_baseline,) = Reader("search/ci.md", tmp_path).transcripts
+    _, update_baseline, *_ = Reader("search/ci.md", tmp_path).transcripts
     reader.run(update_baseline)
 
-    job = yaml.safe_load(snippet("search/ci.md", "runs-on", "yaml"))["jobs"]["explore"]
+    job = yaml.safe_load((ROOT / "examples/github_workflow.yml").read_text())["jobs"]["explore"]
     action = yaml.safe_load((ROOT / "action.yml").read_text())
     (search,) = [step for step in action["runs"]["steps"] if step.get("id") == "search"]
     (tmp_path / "search.sh").write_text(search["run"])
     runner = tmp_path_factory.mktemp("runner")
     (runner / "quorate").symlink_to(sys.prefix)
+    monkeypatch.setenv("GITHUB_REF", "refs/heads/main")
     monkeypatch.setenv("RUNNER_TEMP", str(runner))
     monkeypatch.setenv("GITHUB_OUTPUT", str(runner / "outputs"))
     inputs = {name: each["default"] for name, each in action["inputs"].items()} | job["steps"][-2]["with"]

@@ -591,6 +591,21 @@ def test_non_idempotent_fence_is_detected() -> None:
     assert "a_fence_can_be_set_again_and_for_what_never_was" in broken(harness_of(FencesOnce))
 
 
+@pytest.mark.parametrize(
+    "name", ["a_prepared_branch_ends_only_by_commit_or_rollback", "tidy_keeps_outcomes_that_are_still_needed"]
+)
+def test_a_slow_participant_may_give_up_at_the_deadline(name: str) -> None:
+    class GivesUp(Folder):
+        def prepare(self, branch: Branch) -> Vote:
+            vote = super().prepare(branch)
+            if branch.gtid.deadline - branch.gtid.began < 0.1:
+                raise VotedNoError("the deadline has passed")
+            return vote
+
+    (rule,) = [one for one in RULES if one.name == name]
+    hold(rule, harness_of(GivesUp))
+
+
 def test_every_rule_has_a_defect_that_breaks_it() -> None:
     assert {rule for _, rule in DEFECTS} | COVERED_SEPARATELY == {rule.name for rule in RULES}
 

@@ -541,7 +541,9 @@ def test_a_handler_writes_to_two_databases_in_one_commit(
 
 
 @pytest.mark.slow
-def test_an_event_whose_two_phase_commit_was_in_doubt_is_retried(shop: Shop, mysql: Database) -> None:
+def test_an_event_whose_two_phase_commit_was_in_doubt_is_retried(
+    shop: Shop, mysql: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def handle(tx: Any, event: outbox.Event) -> None:
         for name in "postgres", "mysql":
             run_blocking(apply(tx.enlist(name), event))
@@ -549,7 +551,10 @@ def test_an_event_whose_two_phase_commit_was_in_doubt_is_retried(shop: Shop, mys
     databases = transactions.Postgres("postgres", shop.url), [second_participant(mysql)]
     mysql.run("create table effects (id serial primary key, name varchar(50))")
     shop.send("a", "b", key="k")
-    coordinator = sync.Coordinator(*databases, space=shop.topic[:8], timeout=1, sweep_every=0.2)
+    # The doubt lasts for the sum of both limits. The transaction's is the longer one, because an attempt that exceeds
+    # it counts towards a dead letter.
+    monkeypatch.setattr("quorate.transactions.protocol.commit.DECISION_TIMEOUT", 500 * MILLISECOND)
+    coordinator = sync.Coordinator(*databases, space=shop.topic[:8], timeout=6, sweep_every=0.2)
     with coordinator, ThreadPoolExecutor(1) as thread:
         shop.database.run(
             "create function cut() returns trigger language plpgsql "

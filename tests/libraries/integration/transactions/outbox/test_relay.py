@@ -21,6 +21,7 @@ import prometheus_client
 import psutil
 import pytest
 from kafka import KafkaConsumer, TopicPartition
+from scripts import metrics_reference
 from tests.libraries.support.bank import until
 from tests.libraries.support.outboxes import Database
 from tests.support import snippets
@@ -557,6 +558,8 @@ def test_relay_command(postgres: Database, kafka: KafkaService, order: str, tmp_
         drain(postgres)
         until(lambda: get("/health")[0] == 200, "the relay has recovered")
         assert "\nquorate_outbox_pending_events 0" in get("/metrics")[1]
+        exported = metrics_reference.families(get("/metrics")[1])
+        assert exported.keys() == metrics_reference.documented(metrics_reference.RELAY)
         assert get("/")[0] == 404
         shown = " ".join(psutil.Process(process.pid).cmdline())
     finally:

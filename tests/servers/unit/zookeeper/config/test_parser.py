@@ -733,7 +733,7 @@ def test_every_field_is_used_by_the_server() -> None:
 def test_documentation_lists_every_key() -> None:
     page = settings_reference.PAGE.read_text(encoding="utf-8")
     text = page.partition("### Supported ZooKeeper settings")[2].partition("\n#")[0]
-    supported = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
+    supported = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum."]
     assert [key for key in supported if f"`{key}`" not in text] == []
 
 
