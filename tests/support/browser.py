@@ -93,16 +93,21 @@ class Page:
 
     def open(self, url: str) -> None:
         self._seen.clear()
-        self._request("Page.navigate", url=url)
+        self._navigate(url)
         self._wait_for_load()
 
     def open_redirecting(self, url: str) -> None:
         """Open a page whose script replaces it with another one, and wait for that one."""
         expected = self._documents + 2
-        self._request("Page.navigate", url=url)
+        self._navigate(url)
         while self._documents < expected:
             self._next()
         self.until("document.readyState == 'complete'")
+
+    def _navigate(self, url: str) -> None:
+        """Begin to load a page. Chromium's own error page must not pass for it."""
+        failure = self._request("Page.navigate", url=url).get("errorText")
+        assert not failure, f"{url}: {failure}"
 
     @contextmanager
     def another_tab(self, url: str) -> Iterator[None]:
