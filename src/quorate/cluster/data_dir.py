@@ -52,8 +52,8 @@ PORTS_SPANNED = max(offset for service in SERVICES.values() for offset in servic
 """The number of ports, from --port-base on, that one cluster may use."""
 
 _IGNORED_ENTRIES = frozenset((ownership.SEAL, LOCK, CONTROL, MARKER + ".new", "lost+found"))
-_FREE_RANGE = range(10_000, 32_000)
-"""This range is below Linux's ephemeral ports (net.ipv4.ip_local_port_range starts at 32768)."""
+_FREE_RANGE = range(10_081, 32_000)
+"""Browsers and Node's ``fetch`` refuse port 10080, and Linux's ephemeral ports begin at 32768."""
 USUAL_BASE = 31_101
 """The preferred first port of a cluster that is started by hand. The documentation uses these addresses."""
 _BASES = range(USUAL_BASE, _FREE_RANGE.start, -10 * -(-PORTS_SPANNED // 10))[1:]
