@@ -48,6 +48,12 @@ class Platform:
     def members(self) -> list[psutil.Process]:
         return psutil.Process(self.process.pid).children()
 
+    def member(self, number: int) -> psutil.Process:
+        """Find a running member by its log. ``members`` is ordered by process ID, and those IDs wrap around."""
+        log = str(self.folder / str(number) / "log")
+        (found,) = [member for member in self.members() if any(file.path == log for file in member.open_files())]
+        return found
+
     def end(self, number: signal.Signals = signal.SIGTERM) -> tuple[int, str]:
         """Send a signal and wait. Return the exit status and the whole standard error."""
         self.process.send_signal(number)
@@ -83,8 +89,8 @@ def wait_gone(processes: list[psutil.Process]) -> None:
 def test_signal_stops_all_members(start: Callable[..., Platform], number: signal.Signals) -> None:
     platform = start("serving", "serving", "serving")
     platform.wait_ready()
-    members = platform.members()
-    assert len(members) == 3
+    members = [platform.member(number) for number in (1, 2, 3)]
+    assert len(platform.members()) == 3
     status, output = platform.end(number)
     assert status == 0
     # After a slow start, an earlier table lists the members too.
@@ -150,7 +156,7 @@ def test_members_end_with_a_killed_supervisor(start: Callable[..., Platform]) ->
     platform.wait_ready()
     members = platform.members()
     assert len(members) == 2
-    members[0].suspend()
+    platform.member(1).suspend()
     platform.process.kill()
     wait_gone(members)
 
@@ -158,7 +164,7 @@ def test_members_end_with_a_killed_supervisor(start: Callable[..., Platform]) ->
 def test_a_member_that_hangs_is_shown(start: Callable[..., Platform]) -> None:
     platform = start("serving", "serving")
     platform.wait_ready()
-    stopped = platform.members()[0]
+    stopped = platform.member(1)
     stopped.suspend()
     platform.wait_output(r"member/1 .* not answering ")
     stopped.resume()

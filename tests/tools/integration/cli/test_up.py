@@ -298,7 +298,9 @@ def test_every_member_reports_its_status(up: Callable[..., Up], tmp_path: Path) 
 def test_killed_member_is_restarted(up: Callable[..., Up], tmp_path: Path) -> None:
     running = up("--data-dir", str(tmp_path / "data"))
     addresses = running.addresses()
-    victim = running.members()[0]
+    # The first member need not have the lowest process ID, because those IDs wrap around.
+    log = str(tmp_path / "data/zookeeper/1/log")
+    (victim,) = [member for member in running.members() if any(file.path == log for file in member.open_files())]
     victim.kill()
     wait_gone([victim])
     zk = client(addresses)
