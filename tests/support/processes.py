@@ -100,8 +100,8 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
 
     The ports of the block are handed out in a cycle, so bind them soon: call this in a test or fixture, not on import.
     """
-    usable = (port for port in islice(_own_ports(), _BLOCK - 1) if port not in _BAD_PORTS and _is_free(port, host))
-    found = list(islice(usable, count))
+    usable = (port for port in islice(_own_ports(), _BLOCK - 1) if port not in _BAD_PORTS | _USUAL_PORTS)
+    found = list(islice((port for port in usable if _is_free(port, host)), count))
     assert len(found) == count, f"no {count} ports are free"
     return found
 
@@ -129,6 +129,10 @@ def _is_free(port: int, host: str) -> bool:
 
 _BAD_PORTS = frozenset((2049, 3659, 4045, 4190, 5060, 5061, 6000, 6566, *range(6665, 6670), 6679, 6697))
 """The ports in ``_BLOCKS`` that browsers and Node's ``fetch`` refuse: https://fetch.spec.whatwg.org/#port-blocking."""
+_USUAL_PORTS = frozenset(
+    (2181, 2182, 2183, 2888, 3306, 3888, 5432, 6379, 6380, 8080, 8081, 8300, 8301, 8302, 8500, 8600, 8761)
+).union(range(9092, 9097))
+"""Tests of containers bind these on other loopback addresses, which conflicts with a server on all addresses."""
 _BLOCK = 200
 _BLOCKS = range(2_000, 10_000, _BLOCK)
 """The first port of each block. All are below the ports of ``quorate up`` and the kernel's ephemeral range."""
