@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.explore.support.scenarios import QUICK, environment, explore
 from tests.support.databases import INSTALLED, path_with_postgres, why_no_mariadb, why_no_postgres
-from tests.support.processes import ROOT
+from tests.support.processes import ROOT, free_ports
 
 pytestmark = pytest.mark.slow
 
@@ -22,8 +22,9 @@ def write(folder: Path, text: str) -> Path:
 
 @pytest.mark.usefixtures("each_isolation")
 def test_two_copies_share_a_fixed_port_that_the_developer_uses_too(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as own, socket.create_server(("127.0.0.1", 0)) as other:
-        port, other_port = own.getsockname()[1], other.getsockname()[1]
+    # In a copy's namespace, the kernel could give an ephemeral port to the search's listener for mail or for HTTP.
+    port, other_port = free_ports(2)
+    with socket.create_server(("127.0.0.1", port)) as own, socket.create_server(("127.0.0.1", other_port)) as other:
         scenario = write(
             tmp_path,
             f"""services = ["redis"]
@@ -55,9 +56,10 @@ def test_outside_and_the_ports_of_other_apps_are_reachable(tmp_path: Path) -> No
 @pytest.mark.skipif(bool(why_no_postgres() or why_no_mariadb()), reason="needs PostgreSQL and MariaDB")
 @pytest.mark.usefixtures("each_isolation")
 def test_any_login_is_accepted_at_any_host(tmp_path: Path) -> None:
+    # The extra port is below 10000, because the servers get random ports from there on, and those take precedence.
     scenario = write(
         tmp_path,
-        """services = ["postgres", "mariadb:13306", "redis"]
+        """services = ["postgres", "mariadb:3307", "redis"]
         schema = "@ probe && exit 5"
         actions.go = "true"
         apps.web = "@ serve $PORT" """,

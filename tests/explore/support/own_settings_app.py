@@ -34,7 +34,7 @@ def probe() -> None:
     for host in "localhost", "db", "192.168.7.7":
         with psycopg.connect(f"postgresql://shop:example@{host}:5432/shop-dev?sslmode=prefer") as postgres:
             said = [*postgres.execute("select current_user, current_database()").fetchall()[0]]
-        for port in 3306, 13306:
+        for port in 3306, 3307:
             with pymysql.connect(host=host, port=port, user="shop", password="example", database="shop-dev") as mysql:
                 cursor = mysql.cursor()
                 cursor.execute("select database()")
