@@ -24,7 +24,7 @@ import os
 import random
 import socket
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -546,6 +546,16 @@ def reserved_ports() -> Iterator[int]:
     for base in random.SystemRandom().sample(_BASES, len(_BASES)):
         if not _reserve(base, {}, HOST):
             yield from range(base, base + PORTS_SPANNED)
+
+
+def avoid_ports(ports: Collection[int]) -> None:
+    """Reserve the ranges that contain these ports, so that no cluster chooses one while this process runs.
+
+    A range that another process has reserved is avoided only until that process exits.
+    """
+    for base in _BASES:
+        if any(base <= port < base + PORTS_SPANNED for port in ports):
+            _reserve(base, {}, HOST)
 
 
 def _reserve(base: int, ports: Ports, bind: str) -> str | None:

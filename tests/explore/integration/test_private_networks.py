@@ -56,7 +56,6 @@ def test_outside_and_the_ports_of_other_apps_are_reachable(tmp_path: Path) -> No
 @pytest.mark.skipif(bool(why_no_postgres() or why_no_mariadb()), reason="needs PostgreSQL and MariaDB")
 @pytest.mark.usefixtures("each_isolation")
 def test_any_login_is_accepted_at_any_host(tmp_path: Path) -> None:
-    # The extra port is below 10000, because the servers get random ports from there on, and those take precedence.
     scenario = write(
         tmp_path,
         """services = ["postgres", "mariadb:3307", "redis"]

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 
-from quorate.cluster.data_dir import reserved_ports, unavailable_reason
+from quorate.cluster.data_dir import avoid_ports, reserved_ports, unavailable_reason
 from quorate.cluster.description import ClusterDescription
 from quorate.explore.application.apps import ApplicationError, with_output
 from quorate.explore.application.idle import LONG_TICK
@@ -66,6 +66,9 @@ class Launcher:
             IsolationError: No command has run, because it could have reached the user's own servers.
             ApplicationError: ``build`` has failed.
         """
+        # The servers' real ports lead to them in the private networks too, so they must differ from the scenario's.
+        fixed_ports = {*(app.port for app in scenario.apps), *(port for _, port in scenario.outside)}
+        avoid_ports(fixed_ports | _server_ports(scenario, cluster))
         folder, root = self._folder / "build", project_root(scenario.folder)
         folder.mkdir(exist_ok=True)
         if scenario.build:
