@@ -549,7 +549,7 @@ def reserved_ports() -> Iterator[int]:
 
 
 def avoid_ports(ports: Collection[int]) -> None:
-    """Reserve the ranges that contain these ports, so that no cluster chooses one while this process runs.
+    """Reserve the ranges that contain these ports, so that no cluster picks those ranges while this process runs.
 
     A range that another process has reserved is avoided only until that process exits.
     """

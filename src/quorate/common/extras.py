@@ -70,8 +70,8 @@ GROUPS: Final[dict[str, tuple[str, ...]]] = {
 }
 """The requirements of each group.
 
-PyMySQL and aiomysql have upper bounds because of their private attributes. PyJWT 3 will accept only its own key class,
-which 2.11 lacks.
+PyMySQL and aiomysql have upper bounds because of their private attributes. PyJWT 3 will refuse the keys of
+``cryptography``, which Kafka's validator of signed tokens passes.
 """
 EXTRAS: Final[dict[str, tuple[str, ...]]] = {
     "postgres": ("postgres",),

@@ -66,7 +66,7 @@ class Launcher:
             IsolationError: No command has run, because it could have reached the user's own servers.
             ApplicationError: ``build`` has failed.
         """
-        # The servers' real ports lead to them in the private networks too, so they must differ from the scenario's.
+        # A server also has its real port in each private network, so that port must not be one that the scenario names.
         fixed_ports = {*(app.port for app in scenario.apps), *(port for _, port in scenario.outside)}
         avoid_ports(fixed_ports | _server_ports(scenario, cluster))
         folder, root = self._folder / "build", project_root(scenario.folder)
